@@ -2,7 +2,7 @@
 
 import gc
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -12,8 +12,6 @@ from benchmarks.report import progress
 from benchmarks.reuse import without_reuse
 from benchmarks.tickets.generate import tickets
 from benchmarks.tickets.work import Draw
-
-R = TypeVar("R", bound=Rival)
 
 GOAL_ROWS = 1_000_000
 """Rows that the goals are about, where they do not say otherwise."""
@@ -117,7 +115,7 @@ class Stock:
             _settle()
         return self._store
 
-    def rival(self, kind: type[R]) -> R | None:
+    def rival[R: Rival](self, kind: type[R]) -> R | None:
         """Give a loaded rival, or None if it cannot run here; then `skipped` says why."""
         if kind not in self._rivals:
             made = kind()

@@ -7,7 +7,7 @@ applied, and the whole write batch is rebound and resent.
 
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from crescando.client.execution.backend import OperationFuture, reported_number
 from crescando.client.execution.batches import combine_writes, rows_of
@@ -21,8 +21,6 @@ from crescando.compute.statement.shape import STEPS_MAX, Kind
 from crescando.errors import RefusedError, StatementError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.roles.protocol.requests import Request, WriteOutcome
-
-V = TypeVar("V")
 
 _EMPTY = "it contains no writes"
 
@@ -129,7 +127,7 @@ class BatchDispatcher(Dispatcher):
         """Buffer one write."""
         return self.send((request,), (source,), (inputs,))[0]
 
-    def track(self, handle: V) -> V:
+    def track[V](self, handle: V) -> V:
         """Record the handle of a write."""
         if isinstance(handle, WriteHandle):
             self._handles.append(handle)

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
@@ -73,7 +73,6 @@ from crescando.types import FULL_RING, KeyRange, ProcessId
 
 logger = get_logger(__name__)
 
-C = TypeVar("C", bound=Client)
 
 RETRY_S = 0.2
 """Pause between attempts to change the router group or the roster."""
@@ -216,7 +215,7 @@ class RemoteCluster(Administration):
         make_core = partial(self._make_core, SingleRunClient)
         return ReconnectingBackend(make_core, self._discover, self._loop, self._transport, ended)
 
-    def _make_core(self, kind: type[C]) -> C:
+    def _make_core[C: Client](self, kind: type[C]) -> C:
         me, described = self._next_process(), self._description
         limits = remote_limits(described)
         multicast = partial(Application, epoch=described.roster.epoch if described.roster else 0)

@@ -14,12 +14,10 @@ from collections.abc import Callable
 from concurrent import futures
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 from weakref import ref
 
 from crescando.errors import OperationError
-
-T = TypeVar("T")
 
 CANNOT_WAIT = (
     "a call cannot wait for the store in the store's own thread, which has to complete it; from a finalizer, "
@@ -161,7 +159,7 @@ class Condition(threading.Condition):
             raise
 
 
-class Future(futures.Future[T]):
+class Future[T](futures.Future[T]):
     """A future that an interrupted caller cannot keep the store's thread from completing."""
 
     def __init__(self) -> None:

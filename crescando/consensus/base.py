@@ -4,16 +4,13 @@
 I/O: its inputs are messages, connection events and the time, and the owning router collects its outputs.
 """
 
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
-
-V = TypeVar("V")
-
 
 EPOCH_SHIFT = 40
 """Bit position of the cluster epoch in an attempt, which allows a trillion elections per epoch."""
@@ -70,7 +67,7 @@ class BroadcastOutput[V](msgspec.Struct, eq=False):
     wake_at_s: float | None = None
 
 
-class BasicBroadcast(Protocol[V]):
+class BasicBroadcast[V](Protocol):
     """One member of an atomic broadcast group: all that a consensus plug-in must implement.
 
     An implementation guarantees that:
@@ -188,7 +185,7 @@ class ReadRounds(Protocol):
         ...
 
 
-class AtomicBroadcast(BasicBroadcast[V], Reconfiguration, ReadRounds, Protocol[V]):
+class AtomicBroadcast[V](BasicBroadcast[V], Reconfiguration, ReadRounds, Protocol):
     """The full interface that a router uses. A plug-in may omit any of the members added here."""
 
     @property

@@ -6,11 +6,9 @@ thread. It must therefore have no effects, and schedule no callback, which would
 """
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from crescando.compute.guard import BATCH_BYTES, GUARD, call_with
-
-T = TypeVar("T")
 
 
 class _ExceededError(Exception):
@@ -38,7 +36,7 @@ class Budget(NamedTuple):
     n_bytes: int
     n_checks: int
 
-    def attempt(self, work: Callable[..., T], *arguments: Any) -> T | None:
+    def attempt[T](self, work: Callable[..., T], *arguments: Any) -> T | None:
         """Return the result of a call, or None if it would exceed the budget."""
         try:
             return call_with(GUARD, _Account(self), work, *arguments)

@@ -5,9 +5,7 @@ in task order, so scheduling affects only speed. `composition.runtime.scan_threa
 """
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class Workers(Protocol):
@@ -18,7 +16,7 @@ class Workers(Protocol):
         """The maximum number of tasks that run at once."""
         ...
 
-    def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
+    def run[T](self, tasks: Sequence[Callable[[], T]]) -> list[T]:
         """Run the tasks and return their results in order.
 
         If tasks fail, the first one's exception is raised once no task is still running.
@@ -31,7 +29,7 @@ class SerialWorkers:
 
     width = 1
 
-    def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
+    def run[T](self, tasks: Sequence[Callable[[], T]]) -> list[T]:
         """Run the tasks and return their results in order."""
         return [task() for task in tasks]
 

@@ -1,14 +1,12 @@
 """Match a file's columns to the table and to options, ignoring case and separators (see `find_name`)."""
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.errors import FileError
 from crescando.files.base import Options, find_name
 from crescando.schema import COLUMNS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.column_input import StringForm, form_of
-
-T = TypeVar("T")
 
 
 class Columns:
@@ -43,7 +41,7 @@ class Columns:
             self.targets[name] = target
         return new
 
-    def option(self, name: str, values: Mapping[str, T]) -> T | None:
+    def option[T](self, name: str, values: Mapping[str, T]) -> T | None:
         """Return a column's value of a per-column option."""
         return next((value for key, value in values.items() if find_name(key, self.targets) == name), None)
 

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.catalog import sequences
 from crescando.client.execution.dispatcher import Dispatcher
@@ -15,8 +15,6 @@ from crescando.schema import DataType
 from crescando.sql.clock import CLOCK
 from crescando.sql.routines import Routine
 from crescando.sql.tree import Node, Parsed
-
-T = TypeVar("T")
 
 FUNCTIONS_KEY = "\0sequences"
 """The parameter through which a query in DuckDB receives its `SequenceFunctions`."""
@@ -72,7 +70,7 @@ class SequenceFunctions:
         self._states: dict[str, tuple[int, bool]] = {}
         self._is_fresh = False
 
-    def wait(self, steps: Steps[T]) -> T:
+    def wait[T](self, steps: Steps[T]) -> T:
         """Return the result of steps."""
         return interruptibly(steps, self._check_waiting, self._backend.flush)
 

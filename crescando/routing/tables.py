@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, cached_property
 from operator import methodcaller
-from typing import Any, Literal, NamedTuple, Self, TypeVar
+from typing import Any, Literal, NamedTuple, Self
 
 import msgspec
 import numpy as np
@@ -66,8 +66,6 @@ from crescando.routing.membership import AppMembership, ReplicaGroups, has_survi
 from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
-
-T = TypeVar("T")
 
 REPEATS = 32
 """Evaluations of each plug-in call; a fair coin passes as deterministic once in two billion calls."""
@@ -712,7 +710,7 @@ class TableConfig:
             )
         return tuple(each for each in live if each.node in chosen)
 
-    def _call(self, method: str, call: Callable[[BaseConfig], T]) -> T:
+    def _call[T](self, method: str, call: Callable[[BaseConfig], T]) -> T:
         """Call the plug-in repeatedly; errors and varying results become refusals that name it."""
 
         rules = cache(lambda: self.rules)

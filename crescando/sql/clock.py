@@ -4,13 +4,11 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from time import time
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from crescando.common.dates import dt
 from crescando.sql.constant import AssumedUtc
 from crescando.sql.search_path import SearchPath
-
-T = TypeVar("T")
 
 
 class Clock(NamedTuple):
@@ -29,7 +27,7 @@ class Clock(NamedTuple):
         now_s = time()
         return tuple.__new__(Clock, (self.start_s or now_s, self.zone, now_s, self.path))  # Saves a call.
 
-    def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with this clock."""
         outer = CLOCK.get()
         try:

@@ -24,7 +24,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -71,7 +71,6 @@ from crescando.types import ProcessId
 
 logger = get_logger(__name__)
 
-_Address = TypeVar("_Address", tuple[str, int], str)
 
 _NO_ENCODING: tuple[Any, bytes] = object(), b""
 
@@ -216,7 +215,7 @@ class SocketTransport(NetworkTransport):
             if link.is_connected:
                 link.connection.close()
 
-    async def listen(self, address: _Address) -> _Address:
+    async def listen[_Address: (tuple[str, int], str)](self, address: _Address) -> _Address:
         """Accept connections and return the address; port 0 takes a free one."""
         if isinstance(address, str):
             server = await self._loop.create_unix_server(self._accept, address)

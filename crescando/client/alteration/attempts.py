@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -49,8 +49,6 @@ from crescando.errors import (
 from crescando.expressions.expression import Expr
 from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
-
-T = TypeVar("T")
 
 
 class SchemaChange:
@@ -161,7 +159,7 @@ class SchemaChange:
         current_waits().exclude_writers()
         self.announce(self._announced)
 
-    def wait(self, steps: Steps[T]) -> T:
+    def wait[T](self, steps: Steps[T]) -> T:
         """Return the result of steps, unless the statement has lost its lock."""
         with closing(steps):
             result = wait(steps, self.left_s, what=self._what, flush=self.backend.flush)
@@ -171,7 +169,7 @@ class SchemaChange:
             raise RefusedError(OUTDATED)
         return result
 
-    def result(self, future: Future[T]) -> T:
+    def result[T](self, future: Future[T]) -> T:
         """Return the result of a request."""
         return self.wait(result_steps(future))
 

@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
-from typing import Literal, Self, TypeVar, get_args
+from typing import Literal, Self, get_args
 from weakref import ref
 
 import msgspec
@@ -80,8 +80,6 @@ from crescando.roles.protocol.requests import (
 )
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
-
-T = TypeVar("T")
 
 CHECK_S = 5.0
 """Interval at which a load that its session keeps checks whether a renewal is due."""
@@ -229,7 +227,7 @@ class Load:
                 if timeout_s is not None or self._n_steps == n_steps:
                     raise
 
-    def _counted(self, steps: Steps[T]) -> Steps[T]:
+    def _counted[T](self, steps: Steps[T]) -> Steps[T]:
         """Run work whose duration grows with the load, and count each of its steps as progress."""
         with closing(steps):
             try:

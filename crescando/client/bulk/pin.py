@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -64,7 +64,6 @@ from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
 if TYPE_CHECKING:
     from crescando.expressions.binder.arguments import Columns, Where
 
-T = TypeVar("T")
 
 RENEWAL_WAIT_S = 10.0
 """How long a renewal waits for a replica."""
@@ -373,7 +372,7 @@ class _Deadline(Deadline):
         super().__init__(checked_timeout(timeout_s, dispatcher.timeout_s))
         self._what = what
 
-    def wait(self, future: Future[T]) -> T:
+    def wait[T](self, future: Future[T]) -> T:
         return wait(result_steps(future), self.left_s(), what=self._what)
 
 

@@ -22,7 +22,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -238,8 +238,6 @@ RESENDS_MAX = 64
 
 STATEMENTS_MAX = 2048
 """Entries in a session's statement cache; a statement takes one or two."""
-
-V = TypeVar("V")
 
 
 _roots: WeakValueDictionary[int, Dispatcher] = WeakValueDictionary()
@@ -632,7 +630,7 @@ class Dispatcher:
             requests = without_reuse(requests)
         return ConsistentReads(self.backend, requests, self.sessions)
 
-    def track(self, handle: V) -> V:
+    def track[V](self, handle: V) -> V:
         """Return a new handle unchanged; write batches and transactions also record it."""
         return handle
 

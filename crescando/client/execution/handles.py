@@ -10,7 +10,7 @@ import copy
 from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 from threading import get_ident
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -44,9 +44,6 @@ from crescando.errors import (
 )
 from crescando.roles.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.schema import TableSchema
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 DEADLOCK_CHECK_S = 0.5
 """How often a blocked thread checks whether its operation waits for one of its own transactions."""
@@ -170,7 +167,7 @@ class _Handle[T]:
         return f"<{type(self).__name__} of {self._name()}, {'done' if self.done() else 'in flight'}>"
 
 
-class ControlHandle(_Handle[T]):
+class ControlHandle[T](_Handle[T]):
     """A pending catalog or control request. Call `result` or await the handle."""
 
     __slots__ = ("_description", "_dispatcher", "_finish", "_future")
@@ -194,7 +191,7 @@ class ControlHandle(_Handle[T]):
         return self._future.done()
 
 
-class StepsHandle(_Handle[T]):
+class StepsHandle[T](_Handle[T]):
     """The handle of a request with several sequential steps.
 
     `steps` is called again for each wait, and must not repeat requests that it has already sent.
@@ -315,7 +312,7 @@ def read_together(dispatcher: Dispatcher, requests: Sequence[Request]) -> Consis
     return ConsistentReadsHandle(dispatcher, requests)
 
 
-class _WriteHandleBase(_Handle[T]):
+class _WriteHandleBase[T](_Handle[T]):
     """Adds waits for stability, and tracks whether the caller has seen the outcome; see `unread`."""
 
     __slots__ = ()
@@ -335,7 +332,7 @@ class _WriteHandleBase(_Handle[T]):
         self._mark_read()
         return result
 
-    def _raising_to_caller(self, steps: Steps[V]) -> Steps[V]:
+    def _raising_to_caller[V](self, steps: Steps[V]) -> Steps[V]:
         try:
             return (yield from steps)
         except Exception:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.common.clock import time
 from crescando.common.threads import Future, Mutex, in_one_step, new_mutex
@@ -20,7 +20,6 @@ from crescando.common.threads import Future, Mutex, in_one_step, new_mutex
 with suppress(RuntimeError):
     from concurrent.futures import thread as _thread  # noqa: F401
 
-T = TypeVar("T")
 
 _EXIT_WAIT_S = 2.0
 
@@ -118,7 +117,7 @@ class WorkerPool:
         """Wakes the only thread of a sequential pool while it lingers."""
         self.is_sequential = size == 1
 
-    def submit(self, future: Future[T], function: Callable[[], T]) -> None:
+    def submit[T](self, future: Future[T], function: Callable[[], T]) -> None:
         """Complete `future` with the function's result, unless it is cancelled before its turn."""
         with self._lock:
             self._waiting.append((future, function))

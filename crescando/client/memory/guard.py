@@ -3,13 +3,11 @@
 from collections.abc import Callable
 from threading import get_ident
 from traceback import clear_frames
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.client.memory.pool import POOL, PoolReservation
 from crescando.compute.guard import GUARD, call_with
 from crescando.errors import DeadlineError, QueryMemoryError, ReadCancelledError
-
-T = TypeVar("T")
 
 
 class ClientGuard:
@@ -25,7 +23,7 @@ class ClientGuard:
         self._check, self._reservation = check, reservation
         self._threads: set[int] = set()
 
-    def run(self, work: Callable[..., T], *arguments: Any) -> T:
+    def run[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Call a function under this guard."""
         thread, has_failed = get_ident(), True
         if thread in self._threads:  # DuckDB calls back in the thread that runs its query too.

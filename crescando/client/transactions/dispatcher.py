@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -73,8 +73,6 @@ if TYPE_CHECKING:
     from crescando.client.transactions.drafts.draft import Draft
     from crescando.client.transactions.forks.statement import ForkedChange
     from crescando.locking.queues import Wait
-
-V = TypeVar("V")
 
 
 class TransactionDispatcher(Dispatcher):
@@ -517,7 +515,7 @@ class TransactionDispatcher(Dispatcher):
         """Read a query's tables through this transaction."""
         return fetch.by_reads(self)
 
-    def track(self, handle: V) -> V:
+    def track[V](self, handle: V) -> V:
         """Record the handles of SQL statements in worker threads, since the commit waits for them."""
         if isinstance(handle, WriteHandle):
             handle._mark_read()  # The commit raises unread errors, so the session need not log them.

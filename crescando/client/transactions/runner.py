@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.client.execution.batches import combine_writes, statements_of, writes_of
 from crescando.client.execution.claims import identities_of, logged_keys
@@ -48,8 +48,6 @@ from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChange
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 
-V = TypeVar("V")
-
 RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError, MemoryFullError
 """Errors after which the transaction continues without the statement."""
 
@@ -75,7 +73,7 @@ class StatementRunner:
             yield from self._work.read_point.advance(repeats)
         return outcomes
 
-    def locking(self, locker: Locker, steps: Steps[V]) -> Steps[V]:
+    def locking[V](self, locker: Locker, steps: Steps[V]) -> Steps[V]:
         """Run a statement, which keeps its locks only if it succeeds."""
         mark, has_failed, home = locker.begin(), True, self._work.home
         try:
@@ -107,13 +105,13 @@ class StatementRunner:
 
         return self.anticipated(Announced(request, source, inputs), run)
 
-    def anticipated(self, statement: Announced, run: Callable[[Request, bool], Steps[V]]) -> Steps[V]:
+    def anticipated[V](self, statement: Announced, run: Callable[[Request, bool], Steps[V]]) -> Steps[V]:
         """Ask in one batch for what a statement needs, and `run` the result of `begin_statement`."""
         if (ahead := self._work.anticipation) is None:
             return run(statement.request, False)
         return self._run_anticipated(ahead, statement, run)
 
-    def _run_anticipated(
+    def _run_anticipated[V](
         self, ahead: Anticipation, statement: Announced, run: Callable[[Request, bool], Steps[V]]
     ) -> Steps[V]:
         if not ahead.is_active and may_ask_repeatedly(statement.request):

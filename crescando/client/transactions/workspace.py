@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import structs
 
@@ -53,8 +53,6 @@ if TYPE_CHECKING:
     from crescando.client.transactions.drafts.draft import Draft
     from crescando.client.transactions.forks.statement import ForkedChange
     from crescando.client.transactions.forks.tables import ForkedTables
-
-T = TypeVar("T")
 
 
 class Workspace:
@@ -170,7 +168,7 @@ class Workspace:
         """See `ForkedTables.redirected`."""
         return request if self.forks is None else self.forks.redirected(request)
 
-    def staged(
+    def staged[T](
         self, table: TableSchema, action: Callable[[ForkedChange], T], *, takes_turn: bool
     ) -> Steps[T]:
         """See `forks.statement.in_worker`. Small transactions do not import that package."""

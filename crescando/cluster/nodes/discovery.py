@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from crescando.cluster.nodes.address_book import AddressBook, addresses_of
 from crescando.composition.components import make_client_transport
@@ -38,7 +38,6 @@ from crescando.types import ProcessId
 if TYPE_CHECKING:
     from crescando.cluster.nodes.clusterfile import ClusterFile, NodeEntry
 
-T = TypeVar("T")
 
 REPLY_S = 6.0
 """Slightly longer than the handshake timeout."""
@@ -136,7 +135,7 @@ class Connections:
         self._loop = LoopThread("crescando-asking", new_event_loop())
         self._clients: dict[tuple[NodeEntry, ...], tuple[NodeClient, NetworkTransport]] = {}
 
-    def run(
+    def run[T](
         self,
         file: ClusterFile,
         credentials: FileCredentials,

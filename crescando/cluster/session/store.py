@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 import msgspec
 
@@ -83,7 +83,6 @@ if TYPE_CHECKING:
     from crescando.expressions.binder.arguments import Columns, Where
     from crescando.query.description import Description
 
-T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 10.0
 """The time for which `close` waits for reads in flight."""
@@ -688,7 +687,7 @@ class Session:
         """
         return submit_many(self._dispatcher, operations)
 
-    def run_transaction(
+    def run_transaction[T](
         self,
         function: Callable[[SerializableTransaction], T],
         *,
@@ -758,7 +757,7 @@ class Session:
         mode = Mode.of(isolation, read_only, locks)
         return retrying(self._blocks.home_of_caller(), call, seconds, mode, replans=True)
 
-    async def run_transaction_async(
+    async def run_transaction_async[T](
         self,
         function: Callable[[SerializableTransaction], Awaitable[T]],
         *,
@@ -1393,7 +1392,7 @@ class Store[C](Session):
         self._sessions_lock = Mutex()
         self._released: Future[None] = Future()
 
-    def run_in_loop(self, coroutine: Coroutine[Any, Any, T]) -> futures.Future[T]:
+    def run_in_loop[T](self, coroutine: Coroutine[Any, Any, T]) -> futures.Future[T]:
         """Run a coroutine in the store's own event loop, which saves two changes of thread per operation.
 
         This is for servers. The coroutine must never block, and must end before the store is closed.

@@ -6,7 +6,7 @@ messages too, so that every storage process acts on them at the same log positio
 
 from collections.abc import Callable
 from functools import cached_property, lru_cache, partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.common.threads import Future
@@ -28,10 +28,8 @@ POLL_ATTEMPTS = 50
 _decoded = lru_cache(maxsize=1)(decode_config)
 """Most lookups find the same configuration again."""
 
-T = TypeVar("T", contravariant=True)
 
-
-class PollCheck(Protocol[T]):
+class PollCheck[T](Protocol):
     """Inspects a polled configuration or catalog, and returns True to end the polling."""
 
     def __call__(self, state: T, /, *, is_last: bool) -> bool: ...

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 from threading import Event, get_ident
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakMethod
 
 from crescando.client.futures.promise import fail, resolve, then
@@ -28,8 +28,6 @@ from crescando.roles.protocol.requests import LoadBegin
 from crescando.routing.store import StoreConfig
 from crescando.transport.base import Transport
 from crescando.types import LoadId, ProcessId
-
-T = TypeVar("T")
 
 IDLE_S = 3.0
 """A snapshot that has not been read for this long belongs to an idle transaction, which delays nothing."""
@@ -233,7 +231,7 @@ class PausingBackend(ReconnectingBackend):
         super().abandon(reason)
         self._start_deferred(lambda _: True)  # They fail, since the session is closed.
 
-    def _unless_paused(self, start: Callable[[], Future[T]]) -> Future[T]:
+    def _unless_paused[T](self, start: Callable[[], Future[T]]) -> Future[T]:
         """Begin a pin or a load. During a pause it is deferred, or overlapping ones would never all end."""
         done: Future[T] = Future()
 

@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
-from typing import TypeVar
 
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
@@ -20,8 +19,6 @@ from crescando.common.signals import refuse_blocking, refuse_reentry
 from crescando.common.threads import Future, StoreThread, new_mutex
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
-
-T = TypeVar("T")
 
 get_logger("asyncio")  # The loop reports the errors of its callbacks there.
 
@@ -174,7 +171,7 @@ class LoopThread:
         except RuntimeError:
             raise ClosedError("the store is closed") from None
 
-    def call(self, function: Callable[[], T], timeout_s: float = 10.0) -> T:
+    def call[T](self, function: Callable[[], T], timeout_s: float = 10.0) -> T:
         """Call a function in the loop's thread and return its result; raise `DeadlineError` on timeout."""
         refuse_reentry()
         refuse_blocking()

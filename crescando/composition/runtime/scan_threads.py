@@ -10,13 +10,11 @@ import threading
 import weakref
 from collections.abc import Callable, Sequence
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.common.clock import time
 from crescando.common.threads import StoreThread
 from crescando.composition.runtime.affinity import ThreadAffinity
-
-T = TypeVar("T")
 
 _local = threading.local()
 """Per thread, `helped_s`: over all its jobs, the CPU time that the busiest thread used beyond its own."""
@@ -115,7 +113,7 @@ class HelperPool:
         """The number of tasks that run at once for the calling thread; see `run_within`."""
         return min(self._width, getattr(_local, "n_threads", self._width))
 
-    def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
+    def run[T](self, tasks: Sequence[Callable[[], T]]) -> list[T]:
         """Run the tasks and return their results in order."""
         n_helpers = min(len(tasks) - 1, self.width - 1, len(self._helpers))
         if n_helpers <= 0:

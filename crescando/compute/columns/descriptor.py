@@ -7,15 +7,13 @@ Invariants:
 - The owner clears a descriptor before it replaces an array. A kernel refuses a cleared descriptor.
 """
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.errors import InvariantError
-
-V = TypeVar("V")
 
 _NO_WORDS = np.zeros(0, np.int64)
 _NO_HANDLE = msgspec.Raw(msgspec.msgpack.encode(0))
@@ -59,7 +57,7 @@ class Descriptor:
         self.words, self.handle, self.is_filled = array, msgspec.Raw(address), True
 
 
-class DescribedColumns(dict[int, V]):
+class DescribedColumns[V](dict[int, V]):
     """Columns by id, which clear their segment's descriptor when one is set or removed."""
 
     __slots__ = ("_descriptor",)

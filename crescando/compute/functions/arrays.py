@@ -6,7 +6,7 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import accumulate, chain, repeat
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.catalog.datatypes import STORED_AS, elements
 from crescando.catalog.datatypes.array_literals import (
@@ -32,12 +32,11 @@ from crescando.schema import DataType
 OPEN_BOUND = (1 << 31) - 1
 """Stands for the omitted upper bound of a slice, and negated, for the lower one."""
 
-_F = TypeVar("_F", bound=Callable[..., Any])
 _Array = list[Any]
 _Keys = frozenset[Hashable]
 
 
-def _polymorphic(operator: str, line: str, **options: Any) -> Callable[[_F], _F]:
+def _polymorphic[F: Callable[..., Any]](operator: str, line: str, **options: Any) -> Callable[[F], F]:
     """Like `define`, for a signature with ``array`` and ``element``. The body first receives the types."""
     *arguments, _, result = line.split()
     signatures = []
@@ -59,7 +58,7 @@ def _polymorphic(operator: str, line: str, **options: Any) -> Callable[[_F], _F]
     expects = f"({', '.join(arguments)})"
     options.update(is_generic=True, typing=typing, constant_types=(), expects=expects)
 
-    def add(body: _F) -> _F:
+    def add(body: F) -> F:
         register("arrays", Function(operator, "", body.__doc__ or "", signatures, body, **options))
         return body
 

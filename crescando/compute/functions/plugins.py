@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando import registry
 from crescando.compute.functions.registry import FUNCTIONS, Function, allow
@@ -26,8 +26,6 @@ KIND, FAMILY, PREFIX = "function", "plug-ins", "@"
 
 LOCAL = "local+"
 """How the version of an application's own function begins. No package can have such a version."""
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
@@ -53,7 +51,7 @@ EVER_DEFINED: set[str] = set()
 class Definitions(dict[str, Definition]):
     """By name, the definitions that one plan calls, which may have been replaced or dropped since."""
 
-    def run(self, action: Callable[..., _T], *arguments: Any) -> _T:
+    def run[T](self, action: Callable[..., T], *arguments: Any) -> T:
         """Call `action`, in which `named` returns these definitions, and adds the others that it finds."""
         context, scope = copy_context(), [self]
         context.run(_SCOPE.set, scope)
@@ -62,7 +60,7 @@ class Definitions(dict[str, Definition]):
         finally:
             scope.clear()  # The callbacks of an event loop inherit the context, and outlive the action.
 
-    def bound_to(self, action: Callable[..., _T]) -> Callable[..., _T]:
+    def bound_to[T](self, action: Callable[..., T]) -> Callable[..., T]:
         """Return `action` for a later `run`. A handle that outlives its plan keeps the definitions by it."""
         return partial(self.run, action)
 

@@ -8,7 +8,7 @@ from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
 from inspect import isfunction
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crescando.catalog.datatypes import STORED_AS
 from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
@@ -35,9 +35,6 @@ VARIADIC_MAX = 101
 
 IMPLICIT = {"zone": DataType.STRING}
 """The arguments of an `Overload` that the binder supplies from the session."""
-
-_T = TypeVar("_T")
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 class Signature(NamedTuple):
@@ -176,7 +173,7 @@ class Function:
         names = ", ".join("integer" if kind.is_integer else kind.value for kind in self.argument_types)
         raise type_error(self.operator, types, self.expects or f"({names})")
 
-    def extended(self, arguments: tuple[_T, ...], count: int) -> tuple[_T, ...]:
+    def extended[T](self, arguments: tuple[T, ...], count: int) -> tuple[T, ...]:
         """Repeat the last of `arguments` up to `count`, if the function is variadic."""
         return arguments + arguments[-1:] * (count - len(arguments)) * self.is_variadic
 
@@ -267,7 +264,9 @@ def operators_of(family: str) -> list[str]:
     return [op for op, each in FAMILY_OF.copy().items() if each == family]
 
 
-def define(family: str, operator: str, *lines: str, **options: Any) -> Callable[[_F], _F]:
+def define[F: Callable[..., Any]](
+    family: str, operator: str, *lines: str, **options: Any
+) -> Callable[[F], F]:
     """Return a decorator that registers a function with the signatures of `Overload.parse`.
 
     The first line of its docstring describes it. The name ``_`` gives a signature that only the binder calls.
@@ -276,7 +275,7 @@ def define(family: str, operator: str, *lines: str, **options: Any) -> Callable[
     stored = STORED_AS | IMPLICIT
     signatures = [Signature(tuple(stored[x] for x in y.arguments), stored[y.result]) for y in overloads]
 
-    def add(body: _F) -> _F:
+    def add(body: F) -> F:
         description = (body.__doc__ or "").partition("\n")[0] if isfunction(body) else ""
         register(
             family, Function(operator, "", description, signatures, body, overloads=overloads, **options)

@@ -2,12 +2,10 @@
 
 from collections.abc import Container, Iterator, Mapping
 from importlib import import_module
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 
-class FunctionTable(dict[str, _T]):
+class FunctionTable[T](dict[str, T]):
     """A dictionary that the modules of `compute.functions` fill. Readers always find it complete.
 
     Parameters
@@ -21,7 +19,7 @@ class FunctionTable(dict[str, _T]):
     """
 
     def __init__(
-        self, entries: Mapping[str, _T], other_keys: Container[str] = (), *, has_shared_keys: bool = False
+        self, entries: Mapping[str, T], other_keys: Container[str] = (), *, has_shared_keys: bool = False
     ) -> None:
         super().__init__(entries)
         self._other_keys, self._has_shared_keys = other_keys, has_shared_keys
@@ -36,7 +34,7 @@ class FunctionTable(dict[str, _T]):
             FunctionTable._complete(self)
         return is_registered(key, self)
 
-    def __getitem__(self, key: str) -> _T:
+    def __getitem__(self, key: str) -> T:
         if key not in self:
             raise KeyError(key)
         return dict.__getitem__(self, key)
@@ -64,7 +62,7 @@ class FunctionTable(dict[str, _T]):
         return self.items()
 
 
-class _CompleteTable(dict[str, _T]):
+class _CompleteTable[T](dict[str, T]):
     """What a `FunctionTable` becomes, so that lookups run no Python code."""
 
 

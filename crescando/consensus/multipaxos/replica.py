@@ -15,7 +15,7 @@ Invariants:
 """
 
 import random
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.common.timers import CheckTimer
 from crescando.consensus.base import EPOCH_SHIFT, Ballot, BroadcastOutput
@@ -48,8 +48,6 @@ from crescando.consensus.quorum import Membership
 from crescando.process import earliest
 from crescando.types import ProcessId
 
-V = TypeVar("V")
-
 FREQUENT_HANDLERS: dict[type, str] = {
     Accept: "_on_accept",
     Accepted: "_on_accepted",
@@ -59,7 +57,7 @@ FREQUENT_HANDLERS: dict[type, str] = {
 """The handler methods of the steady-state messages."""
 
 
-class Replica(Follower[V]):
+class Replica[V](Follower[V]):
     """A current or joining member of a Multi-Paxos group. Implements `AtomicBroadcast`.
 
     Parameters

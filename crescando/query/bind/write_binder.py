@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.catalog import sequences
 from crescando.client.data.sources import is_generated
@@ -51,9 +51,6 @@ class RowTerms(ExpressionBinder):
             problem = "an aggregate or window function is not allowed here; use a subquery"
             raise self._error(node, problem, "42803")
         return super()._call(node)
-
-
-Terms = TypeVar("Terms", bound=RowTerms)
 
 
 class _StorageTerms(RowTerms):
@@ -111,7 +108,7 @@ class WriteBinder(QueryBinder):
             raise self._parsed.unsupported(node, problem)
         return schema
 
-    def _terms(self, kind: type[Terms], scope: NameScope) -> Terms:
+    def _terms[Terms: RowTerms](self, kind: type[Terms], scope: NameScope) -> Terms:
         return kind(scope, self._operand, self.uses)
 
     def _operand(self, node: Node, scope: NameScope) -> plan.Query:

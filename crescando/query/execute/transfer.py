@@ -11,7 +11,7 @@ See Yang and others, *Predicate Transfer: Efficient Pre-Filtering on Multi-Join 
 """
 
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 SMALL_ROWS = 2_048
 """Reading this many rows costs about as much as a further round of reads."""
@@ -21,17 +21,15 @@ LIFETIME_S = 30.0
 
 _SURPRISE = 8
 
-_Node_co = TypeVar("_Node_co", covariant=True)
 
-
-class Edge(Protocol[_Node_co]):
+class Edge[Node](Protocol):
     """The result of `source` has keys for the read of `target`."""
 
     @property
-    def source(self) -> _Node_co: ...
+    def source(self) -> Node: ...
 
     @property
-    def target(self) -> _Node_co: ...
+    def target(self) -> Node: ...
 
 
 class Transfer[Node]:

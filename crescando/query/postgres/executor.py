@@ -12,7 +12,7 @@ from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
 from threading import get_ident
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -68,8 +68,6 @@ from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.postgres.types import data_type_of
 from crescando.sql.search_path import TEMPORARY
-
-T = TypeVar("T")
 
 _TEMPORARY = re.compile(r"\b(?:temp|temporary|pg_temp)\b")
 _TRANSLATED = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "select ", "insert ", "update ", "delete ")
@@ -260,7 +258,7 @@ class PostgresExecutor:
         translating = self._timed if self._translations.has_timeouts else self._translating
         return self._clock(text).run(self._queue.blocking, run, partial(translating, run, text, perform))
 
-    def _timed(self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
+    def _timed[T](self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
         """Like `_translating`, under the ``statement_timeout``."""
         seconds = timeout_of(run.dispatcher, STATEMENT_TIMEOUT)
         with StatementTimer(run.dispatcher, seconds, run.cancel) if seconds else nullcontext():
@@ -463,7 +461,7 @@ class PostgresExecutor:
         view: TableSchema = self._clock(text).run(self._translating, run, text, define)
         return view
 
-    def _translating(self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
+    def _translating[T](self, run: StatementRun, text: str, action: Callable[[Catalog], T]) -> T:
         """Apply `action` to the catalog, and again if it failed without effect on an outdated one."""
         catalog = run.dispatcher.catalog()
         try:

@@ -12,7 +12,7 @@ Invariants:
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from crescando.errors import SpecError
 from crescando.roles.protocol.messages import SizeReply, SizeRequest
@@ -56,10 +56,7 @@ class BalancingPolicy:
             raise SpecError(f"balancing.rows_min must be at least 0, not {self.rows_min!r}")
 
 
-D = TypeVar("D", bound=Config, contravariant=True)
-
-
-class Balancer(Protocol[D]):
+class Balancer[D: Config](Protocol):
     """The routing-specific part of balancing, as pure functions of the Config."""
 
     def ranges(self, config: D, /) -> Mapping[ProcessId, tuple[KeyRange, ...]]:

@@ -15,7 +15,7 @@ Invariants:
 
 from collections.abc import Collection, Hashable, Mapping
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from crescando.errors import SpecError
 from crescando.process import earliest
@@ -78,10 +78,7 @@ class HealingPolicy:
                 raise SpecError(f"healing.{name} must be greater than 0, not {value!r}")
 
 
-D = TypeVar("D", bound=Config, contravariant=True)
-
-
-class Healer(Protocol[D]):
+class Healer[D: Config](Protocol):
     """The routing-specific part of repair, as pure functions of the Config."""
 
     def unrepaired(self, config: D, /) -> frozenset[ProcessId]:

@@ -10,7 +10,6 @@ No router clock is involved: the holder counts from its own send time
 """
 
 from collections import deque
-from typing import TypeVar
 
 from crescando.consensus.base import Ballot
 from crescando.routing.base import Config
@@ -18,8 +17,6 @@ from crescando.routing.ecast.messages import Lease, Pulse
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.stability import SendWindow
 from crescando.types import ProcessId
-
-C = TypeVar("C", bound=Config)
 
 REQUESTS_MAX = 8
 """Maximum number of waiting requests per process; more than a slow round needs. Others get no lease."""
@@ -43,7 +40,7 @@ class Leases:
             waiting.append((sent_s, next_round))
             self.needed_round = max(self.needed_round, next_round)
 
-    def replies(
+    def replies[C: Config](
         self, confirmed_round: int, mseq: MSeq[C], window: SendWindow[C], ballot: Ballot, credit: int
     ) -> list[tuple[ProcessId, Pulse | Lease]]:
         """Return a `Pulse` for each new request, and a `Lease` for each whose round is confirmed.

@@ -1,15 +1,13 @@
 """The parser's position in the tokens, its errors, and the names that all statements share."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from crescando.errors import PostgresError, StatementError
 from crescando.sql.dialects import Dialect
 from crescando.sql.lexer import Scanner
 from crescando.sql.tokens import Token, TokenCursor, syntax_error
 from crescando.sql.tree import Node
-
-T = TypeVar("T")
 
 _LIKELY_NAMES = ("order", "group", "end", "desc", "default", "offset", "limit", "values", "set", "cast")
 _OPENERS, _CLOSERS, _PREFIXES = ("(", "[", "case"), (")", "]", "end"), ("not", "+", "-")
@@ -74,7 +72,7 @@ class Cursor(TokenCursor):
             self.at = at
             raise self.unsupported(found.upper(), hint)
 
-    def listed(self, read: Callable[[], T]) -> list[T]:
+    def listed[T](self, read: Callable[[], T]) -> list[T]:
         """Read one or more items that are separated by commas."""
         items = [read()]
         while self.keys[self.at] == ",":
@@ -82,7 +80,7 @@ class Cursor(TokenCursor):
             items.append(read())
         return items
 
-    def enclosed(self, read: Callable[[], T]) -> T:
+    def enclosed[T](self, read: Callable[[], T]) -> T:
         """Read something in parentheses."""
         self.expect("(")
         found = read()

@@ -2,13 +2,10 @@
 
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import TypeVar
 
 from crescando.catalog.datatypes.array_literals import split_array
 from crescando.sql.postgres.bound_values import LiteralSlot, Render
 from crescando.sql.tree import Node
-
-T = TypeVar("T")
 
 _LIFTED_ITEMS_MAX = 64
 """Longer arrays rarely recur with the same length."""
@@ -23,7 +20,7 @@ class _Item(LiteralSlot, frozen=True, eq=False, kw_only=True):
     def slot(self, render: Render) -> Node:
         return self.array.slot(partial(_of_item, self.index, render))
 
-    def inspected(self, inspect: Callable[[str], T]) -> T:
+    def inspected[T](self, inspect: Callable[[str], T]) -> T:
         return self.array.inspected(partial(_of_item, self.index, inspect))
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
@@ -17,8 +17,6 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import Node
-
-T = TypeVar("T")
 
 Inspection = tuple[Callable[[str], object], object]
 """A function of a literal, and the result on which a translation relies."""
@@ -112,7 +110,7 @@ class LiteralSlot(Struct, frozen=True, eq=False):
         self.inputs.pinned.add(self.start)
         return self.text
 
-    def inspected(self, inspect: Callable[[str], T]) -> T:
+    def inspected[T](self, inspect: Callable[[str], T]) -> T:
         """Return a property of the string, and make the tree specific to strings that share it."""
         result = inspect(self.text)
         self.inputs.inspections.setdefault(self.start, []).append((inspect, result))

@@ -7,7 +7,7 @@ list, and a value of an OID alias type such as ``regclass`` by its OID.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from crescando.catalog.datatypes.array_literals import join_array, mapped
 from crescando.errors import PostgresError
@@ -17,8 +17,6 @@ from crescando.sql.postgres.literals import cast_node
 from crescando.sql.postgres.types import TEXT, Type
 from crescando.sql.routines import Routine
 from crescando.sql.tree import Node
-
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 SESSION_KEY = -1
 """The key of the parameter whose value is the `SystemSession`."""
@@ -98,10 +96,10 @@ class Functions(dict[str, ClientFunction]):
     def __init__(self, *, take_session: bool = False) -> None:
         self._flags = {"takes_session": take_session}
 
-    def define(self, names: str, signature: str, **flags: bool) -> Callable[[_F], _F]:
+    def define[F: Callable[..., Any]](self, names: str, signature: str, **flags: bool) -> Callable[[F], F]:
         """Return a decorator that calls `add`."""
 
-        def register(body: _F) -> _F:
+        def register(body: F) -> F:
             self.add(names, signature, body, **flags)
             return body
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,8 +21,6 @@ from crescando.transport.handshake import CLUSTER, SocketLimits
 from crescando.transport.identity import Identity
 from crescando.transport.network import NetworkContext
 from crescando.types import ProcessId
-
-T = TypeVar("T")
 
 _STEP_S = 0.002
 _STEP_ITERATIONS = 20
@@ -110,7 +108,7 @@ class _Network(Bench):
         self.run(listen())
         return self.transports[process]
 
-    def run(self, awaitable: Awaitable[T]) -> T:
+    def run[T](self, awaitable: Awaitable[T]) -> T:
         return self._loop.run_until_complete(asyncio.wait_for(awaitable, 2 * _LIMITS.handshake_s))
 
     def expect_error(self, what: str, awaitable: Awaitable[object], kind: type[Exception]) -> None:

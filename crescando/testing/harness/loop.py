@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from crescando.client.futures import waiting
@@ -16,8 +16,6 @@ from crescando.common.clock import time as store_time
 from crescando.testing.harness import blocking
 from crescando.testing.harness.imports import import_all
 from crescando.transport.simulated import VirtualTime
-
-T = TypeVar("T")
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
@@ -70,7 +68,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Start a task."""
         self.tasks.append(self.create_task(program))
 
-    def run_blocking(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def run_blocking[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         """Start a function that makes blocking calls of the client API, under `client_clock`."""
         self._calls.append(call := blocking.BlockingCall(self, function))
         return call.future

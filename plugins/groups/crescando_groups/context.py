@@ -6,15 +6,13 @@ A *turn* is one call of `Member.flush`, which follows any input or timeout.
 import random
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from crescando_groups.links import Link, Packet
 from crescando_groups.settings import Settings
 from crescando_groups.topology import Topology
-
-P = TypeVar("P")
 
 Step = Callable[[], float | None]
 """Makes any possible progress, and returns the time of its next timeout, if it has one."""
@@ -82,7 +80,7 @@ class Context:
         self.is_changed = False
         self.stopped = ""
 
-    def channel(
+    def channel[P](
         self, name: str, kind: Any, handle: Callable[[str, P], None], *, is_reliable: bool = True
     ) -> Channel[P]:
         """Register a channel for packets of a msgspec type; `handle` receives the sender and the packet."""

@@ -11,15 +11,13 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from crescando.errors import ClosedError, RemoteProtocolError, SessionRefusedError, SpecError
 from crescando_groups.errors import StoppedError
 from crescando_groups.member import Member
 
 logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class Wire(Protocol):
@@ -98,7 +96,7 @@ class Driver:
             if fault.is_permanent and not self.member.context.is_down(peer):
                 raise SessionRefusedError(fault.peer, fault.reason, True)
 
-    def wait(self, attempt: Callable[[], T | None], timeout_s: float | None) -> T | None:
+    def wait[T](self, attempt: Callable[[], T | None], timeout_s: float | None) -> T | None:
         """Call `attempt` under the lock after every turn; return its first result, or None on timeout."""
         end_s = _deadline(timeout_s)
         with self.changed:
@@ -106,7 +104,7 @@ class Driver:
                 self.changed.wait(min(left_s, threading.TIMEOUT_MAX))
             return result
 
-    async def wait_async(self, attempt: Callable[[], T | None], timeout_s: float | None) -> T | None:
+    async def wait_async[T](self, attempt: Callable[[], T | None], timeout_s: float | None) -> T | None:
         """Like `wait`. Nothing is awaited after a successful attempt, so cancellation loses no result."""
         end_s = _deadline(timeout_s)
         while True:
@@ -120,7 +118,7 @@ class Driver:
                 with self.changed:
                     self._waiters.discard(waiter)
 
-    def _try(self, attempt: Callable[[], T | None]) -> T | None:
+    def _try[T](self, attempt: Callable[[], T | None]) -> T | None:
         self.check()
         self.member.context.now_s = time.monotonic()
         return attempt()

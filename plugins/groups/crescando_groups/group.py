@@ -3,14 +3,12 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando_groups.contract import Message, View
 from crescando_groups.driver import Driver
 from crescando_groups.errors import BlockedError, StoppedError
-
-T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 
@@ -227,7 +225,7 @@ class Group:
             self._member.declare_down(member)
             self._driver.schedule()
 
-    def call(self, function: Callable[[Any], T]) -> T:
+    def call[T](self, function: Callable[[Any], T]) -> T:
         """Call a function with the protocol instance, under the member's lock, and return its result.
 
         This is for front ends of custom protocols. The function must not block.

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import reduce
 from operator import or_
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -12,8 +12,6 @@ from crescando.consensus import ConsensusContext, Membership, MultiPaxos, PaxosT
 from crescando.process import earliest
 from crescando.types import ProcessId
 from crescando_groups.context import Channel, Context, encode
-
-V = TypeVar("V")
 
 BATCH_BYTES = 1 << 20
 

@@ -3,13 +3,11 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from hashlib import blake2b
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import crescando
 from crescando.catalog.names import DATABASE
 from crescando_postgres.errors import PgError
-
-T = TypeVar("T")
 
 
 class Request(NamedTuple):
@@ -39,7 +37,7 @@ class AdvisoryLocks:
         self.database = DATABASE
         self.close = self._locks.close
 
-    def call(self, operation: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, operation: Coroutine[Any, Any, T]) -> T:
         """Run a short operation from the thread of a query."""
         return asyncio.run_coroutine_threadsafe(operation, self._loop).result()
 

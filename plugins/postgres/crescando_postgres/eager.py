@@ -12,9 +12,7 @@ Invariants:
 import asyncio
 import types
 from collections.abc import Coroutine, Generator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _INPUT = object()
 
@@ -61,7 +59,7 @@ class EagerReader:
             self._handed_back.set_result(None)
 
     @types.coroutine
-    def run(self, coroutine: Coroutine[Any, None, T]) -> Generator[Any, None, T]:
+    def run[T](self, coroutine: Coroutine[Any, None, T]) -> Generator[Any, None, T]:
         """Await a coroutine that may call `more_input`."""
         self._coroutine, loop = coroutine, asyncio.get_running_loop()
         thrown: BaseException | None = None

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pytest
@@ -27,7 +27,6 @@ from tests.engine.differential import Play, Shares, one_engine, split
 from tests.engine.workbench import Bench, apply, par, table
 from tests.scale import quick_cases, scaled
 
-T = TypeVar("T")
 INT64, STRING = DataType.INT64, DataType.STRING
 
 
@@ -37,7 +36,7 @@ class Backwards:
     def __init__(self, width: int) -> None:
         self.width = width
 
-    def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
+    def run[T](self, tasks: Sequence[Callable[[], T]]) -> list[T]:
         return [task() for task in reversed(tasks)][::-1]
 
 
@@ -191,7 +190,7 @@ def test_little_work_is_not_handed_over(monkeypatch: pytest.MonkeyPatch) -> None
     handed: list[int] = []
 
     class Watched(Backwards):
-        def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
+        def run[T](self, tasks: Sequence[Callable[[], T]]) -> list[T]:
             handed.append(len(tasks))
             return super().run(tasks)
 

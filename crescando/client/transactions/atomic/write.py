@@ -17,7 +17,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
@@ -93,7 +93,6 @@ if TYPE_CHECKING:
     from crescando.client.transactions.commit.passage import Passage
     from crescando.client.transactions.dispatcher import TransactionDispatcher
 
-_T = TypeVar("_T")
 
 Pause = Callable[[float, Promise[None] | None], Steps[None]]
 """Waits for some seconds, but only until a promise is done or the session closes."""
@@ -537,7 +536,7 @@ class AtomicWrite:
             self._awaits_caller = awaits_caller  # A watch of the catalog ignores the error, and begins again.
             LockTable.of(self._dispatcher).withdraw(wait, self_deadlock())
 
-    def _until_cancelled(self, steps: Steps[_T]) -> Steps[_T]:
+    def _until_cancelled[T](self, steps: Steps[T]) -> Steps[T]:
         """Run steps, but end them after a cancellation unless the write may have taken effect."""
         has_effect = False
         with closing(steps):
@@ -545,7 +544,7 @@ class AtomicWrite:
                 try:
                     awaited = for_caller(self._note_wait, self._clock.run, next, steps)
                 except StopIteration as stop:
-                    return cast("_T", stop.value)
+                    return cast("T", stop.value)
                 if not (has_effect or awaited.done()):
                     self._woken = woken = Promise[None]()
                     awaited.add_done_callback(partial(_wake, woken))

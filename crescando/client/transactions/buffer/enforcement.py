@@ -8,7 +8,7 @@ import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -44,8 +44,6 @@ from crescando.locking.modes import LockMode
 from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.tree import LockStrength
-
-T = TypeVar("T")
 
 CASCADE_DEPTH_MAX = 1_000
 """How many levels of referencing rows one statement may delete or change."""
@@ -121,7 +119,7 @@ class Enforcement:
         steps = self._write(overlay, write, statements, skips_duplicates, checks_skipped_rows)
         return self._probing_early(overlay, statements, steps) if asks_early(overlay) else steps
 
-    def _probing_early(
+    def _probing_early[T](
         self, overlay: Overlay, statements: Sequence[Sequence[Request]], steps: Steps[T]
     ) -> Steps[T]:
         with early_probes(self._tables, overlay, [each for writes in statements for each in writes]):

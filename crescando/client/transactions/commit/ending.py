@@ -6,8 +6,6 @@ Invariants:
 - A commit that has lent a row is never withdrawn, since the borrower would fail with it.
 """
 
-from typing import TypeVar
-
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
@@ -19,8 +17,6 @@ from crescando.client.transactions.commit.rounds import Rounds
 from crescando.client.transactions.sender import Sender
 from crescando.errors import ReadCancelledError
 from crescando.roles.protocol.requests import Request
-
-T = TypeVar("T")
 
 
 class Ending:
@@ -79,7 +75,7 @@ class Ending:
         """Record that the commit can no longer be withdrawn."""
         self.is_sent = True
 
-    def claiming(self, steps: Steps[T]) -> Steps[T]:
+    def claiming[T](self, steps: Steps[T]) -> Steps[T]:
         """Move the identity counters past the supplied keys if a commit succeeds."""
         supplying = [each for each in self._overlays if each.supplied_keys]
         if not supplying:
@@ -88,7 +84,7 @@ class Ending:
         self._claims = Claims(self._sender.home.backend, keys, self._sender.home.current_values)
         return self._with_claims(self._claims, steps)
 
-    def _with_claims(self, claims: Claims, steps: Steps[T]) -> Steps[T]:
+    def _with_claims[T](self, claims: Claims, steps: Steps[T]) -> Steps[T]:
         try:
             yield from claims.take_steps()
             position = yield from steps

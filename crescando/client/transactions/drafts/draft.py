@@ -11,7 +11,7 @@ Invariants:
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from msgspec.structs import replace
@@ -59,8 +59,6 @@ from crescando.errors import (
 from crescando.roles.protocol.commits import HeldLock, require_writable
 from crescando.schema import Fence, TableSchema
 from crescando.types import HIDDEN
-
-T = TypeVar("T")
 
 BeforeChange = Callable[[TableSchema, TableSchema | None], None]
 
@@ -607,7 +605,7 @@ class Draft:
             )
             raise
 
-    def _wait(self, steps: Steps[T]) -> T:
+    def _wait[T](self, steps: Steps[T]) -> T:
         return wait(steps, self._home.timeout_s, what="the schema change", flush=self._backend.flush)
 
     def commit_steps(self, ending: Ending, locks: Sequence[HeldLock]) -> Steps[int | None]:

@@ -13,7 +13,6 @@ Invariants:
 import weakref
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -35,8 +34,6 @@ from crescando.locking.modes import LockMode
 from crescando.locking.queues import Name
 from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import Fence, TableSchema
-
-T = TypeVar("T")
 
 _ANY_FORK = -1
 """Is below the id of every fork, so no rollback discards its reservations."""
@@ -318,6 +315,6 @@ class ForkedTables:
         self._set_fences()
         self._wait(self.locks.end_statement(forks, draft.catalog.stored.keys()))
 
-    def _wait(self, steps: Steps[T]) -> T:
+    def _wait[T](self, steps: Steps[T]) -> T:
         home = self._work.home
         return wait(steps, home.timeout_s, what="the transaction", flush=home.backend.flush)

@@ -9,7 +9,6 @@ import struct
 from collections import Counter
 from contextlib import closing, suppress
 from itertools import count
-from typing import TypeVar
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
@@ -30,8 +29,6 @@ from crescando.locking.messages import NamedKey
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import ADVISORY
 from crescando.types import ProcessId
-
-T = TypeVar("T")
 
 Key = tuple[int, ...]
 
@@ -80,7 +77,7 @@ class AdvisoryLocks:
         finally:
             self._weaken(key)
 
-    async def _run(self, steps: Steps[T]) -> T:
+    async def _run[T](self, steps: Steps[T]) -> T:
         with closing(steps):
             return await StepsHandle(self._dispatcher, lambda: steps, "an advisory lock")
 

@@ -11,7 +11,6 @@ A load has too many rows for explicit locks, so it proceeds as follows:
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TypeVar
 
 from crescando.catalog.constraints import Key
 from crescando.client.bulk.load_plan import LoadPlan, with_nulls
@@ -29,8 +28,6 @@ from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.compute.statement.shape import Column
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
-
-T = TypeVar("T")
 
 
 class LoadLocks:
@@ -112,7 +109,7 @@ class LoadLocks:
         if self._own is not None:
             self._own.close()
 
-    def _wait(self, steps: Steps[T]) -> T:
+    def _wait[T](self, steps: Steps[T]) -> T:
         with outside_pool():
             return interruptibly(steps, self._check, self._session.backend.flush)
 

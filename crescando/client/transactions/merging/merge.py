@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from copy import deepcopy
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -61,8 +61,6 @@ from crescando.errors import (
 )
 from crescando.roles.protocol.requests import SchemaChanged
 from crescando.schema import TableSchema
-
-T = TypeVar("T")
 
 
 class MergedStatement(NamedTuple):
@@ -138,7 +136,7 @@ class LargeChange(SchemaChange):
     def on_claimed(self, footprint: Footprint, keys: KeyTest | None) -> None:
         """Record that no other transaction holds a row of the merge, which therefore stages no more."""
 
-    def block(self, steps: Steps[T]) -> T:
+    def block[T](self, steps: Steps[T]) -> T:
         """Wait for locks, until the statement is cancelled or overdue."""
         with self.waiting():
             return interruptibly(steps, flush=self.backend.flush)
@@ -153,7 +151,7 @@ class LargeChange(SchemaChange):
         """Return whether a transaction verifies a key later. Values are gained, or lost by its parent."""
         return False
 
-    def wait(self, steps: Steps[T]) -> T:
+    def wait[T](self, steps: Steps[T]) -> T:
         """See `SchemaChange.wait`."""
         if not self._is_submitted:
             self.check()

@@ -4,13 +4,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from crescando.client.memory.pool import POOL
 from crescando.errors import ReadFailedError
 from crescando.query.execute.analytic.cancellation import Cancellation
-
-T = TypeVar("T")
 
 OUT_OF_MEMORY = "53200"
 
@@ -49,7 +46,7 @@ class RunningQueries:
         """Whether a running query is the only one."""
         return len(self._running) + len(self._exempt) + self._is_reserved == 1
 
-    def run(
+    def run[T](
         self, query: Callable[[], T], cancellation: Cancellation, *, is_repeatable: bool, is_exempt: bool
     ) -> T:
         """Call `query`, and once more if its neighbours or caches may have held the memory that it needs."""

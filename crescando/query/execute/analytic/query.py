@@ -6,7 +6,7 @@ The work runs in its own thread while the caller waits, so that a timeout or can
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -51,8 +51,6 @@ from crescando.roles.protocol.requests import SchemaChanged
 from crescando.sql.information_schema import is_system_table
 from crescando.sql.routines import is_urgent
 from crescando.types import Position
-
-T = TypeVar("T")
 
 _ROW_ERRORS = "21", "22"
 """The SQLSTATE classes of errors that depend on a row."""
@@ -199,7 +197,7 @@ class AnalyticQuery:
 
         return self._compiled(dispatcher, params, Cancellation(), dispatcher.timeout_s, lines)
 
-    def _compiled(
+    def _compiled[T](
         self,
         dispatcher: Dispatcher,
         params: Params,

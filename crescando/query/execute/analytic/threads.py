@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.client.execution.dispatcher import READER
 from crescando.client.futures.workers import WorkerPool
@@ -21,8 +21,6 @@ from crescando.compute.guard import call_with
 from crescando.errors import ReadCancelledError
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.sql.clock import carried
-
-T = TypeVar("T")
 
 _ENDING = "the query was cancelled, because the program is ending"
 
@@ -40,7 +38,7 @@ class DuckDbThreads:
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._running.clear)
 
-    def start(
+    def start[T](
         self, function: Callable[[], T], cancellation: Cancellation, workers: WorkerPool | None
     ) -> Future[T]:
         """Call a function in a worker."""
@@ -54,7 +52,7 @@ class DuckDbThreads:
             workers.submit(outcome, carried(partial(call_with, READER, READER.get(), _call, function)))
         return outcome
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call a brief function in this thread; raise `ReadCancelledError` if an exit would not wait."""
         if not threading.current_thread().daemon:
             return _call(function)

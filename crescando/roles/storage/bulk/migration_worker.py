@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeGuard, TypeVar, cast
+from typing import TypeGuard, cast
 
 from crescando.common.scopes import common, covers, cut, merged, subtract
 from crescando.compute.statement.load_steps import LoadStep
@@ -45,8 +45,6 @@ from crescando.roles.protocol.migration import TransferId
 from crescando.roles.storage.feeds import Feeds
 from crescando.schema import TableSchema
 from crescando.types import Scope
-
-T = TypeVar("T")
 
 Chunk = TransferChunk | EncodedChunk | StaleBuckets
 
@@ -299,7 +297,7 @@ class TimeBudget:
         """Return whether there is time for a step; `is_first` if it is the job's first in this cycle."""
         return is_first if self._clock is None else self.spent_s < self._seconds
 
-    def spend(self, step: Callable[[], T]) -> T:
+    def spend[T](self, step: Callable[[], T]) -> T:
         """Run a step and charge its time."""
         self.n_chunks += 1
         if self._clock is None:

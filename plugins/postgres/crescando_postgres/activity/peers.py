@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -36,8 +36,6 @@ _PATIENCE_S = 1.5 * SIGNAL_S
 """A second limit, because the timer of a question stops if the store is closed."""
 
 _TOPIC, _SNAPSHOTS = "postgres-signals", "postgres-snapshots"
-
-T = TypeVar("T")
 
 
 def terminated() -> PgError:
@@ -210,7 +208,7 @@ class Peers:
         return [found] if (found := self.find(signal.pid)) else []
 
 
-def _uncancellable() -> Future[list[T]]:
+def _uncancellable[T]() -> Future[list[T]]:
     """Return a future that another thread can complete even after its waiter has left."""
     future: Future[list[T]] = Future()
     future.set_running_or_notify_cancel()

@@ -8,7 +8,7 @@ cannot have, and is empty.
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from crescando_postgres.catalog import columns
 
@@ -24,7 +24,6 @@ Source = Literal["constant", "entry", "typed entry", "snapshot", "session"]
 A typed entry comes with the snapshot, in which the generator may look up only the types that the entry uses.
 """
 
-_G = TypeVar("_G", bound=Callable[..., Iterable[Row]])
 
 _ZEROS = {"oid": 0, "regproc": 0, "int2": 0, "int4": 0, "bool": False, "char": ""}
 
@@ -69,10 +68,10 @@ RELATIONS = {
 }
 
 
-def rows_of(relations: str, source: Source) -> Callable[[_G], _G]:
+def rows_of[G: Callable[..., Iterable[Row]]](relations: str, source: Source) -> Callable[[G], G]:
     """Return a decorator that registers a generator for space-separated relations."""
 
-    def register(generate: _G) -> _G:
+    def register(generate: G) -> G:
         for name in relations.split():
             RELATIONS[name].generators[source].append(generate)
         return generate

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -112,9 +112,6 @@ class ArrivingView(NamedTuple):
         invoker = [INVOKER] if self.is_invoker else []
         entry = replace(view, name=self.name, columns=columns, options=(*options.items(), *invoker))
         return with_gap(with_option(entry, ROW_SECURITY, self.row_security), self.gap)
-
-
-_Item = TypeVar("_Item", ArrivingView, Described)
 
 
 class Entries:
@@ -275,8 +272,8 @@ class Entries:
         """Record what the source has about tables and views. Return the errors of refused ones, by name."""
         return self._commit_all(described, lambda each, catalog: Change([each.applied_to(catalog)]))
 
-    def _commit_all(
-        self, items: Sequence[_Item], change_of: Callable[[_Item, Catalog], Change]
+    def _commit_all[Item: (ArrivingView, Described)](
+        self, items: Sequence[Item], change_of: Callable[[Item, Catalog], Change]
     ) -> dict[str, RefusedError]:
         """Commit independent changes together, since a commit takes time for all entries of the catalog.
 

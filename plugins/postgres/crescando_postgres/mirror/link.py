@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
@@ -23,8 +23,6 @@ from crescando.roles.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import HIDDEN
 
-T = TypeVar("T")
-
 WHAT = "the update of the followed tables"
 
 LOCK_WAIT_S = 3.0
@@ -40,12 +38,12 @@ class Link:
         self.backend = self.dispatcher.backend
         self.sender = Sender(self.dispatcher)
 
-    def wait(self, steps: Steps[T]) -> T:
+    def wait[T](self, steps: Steps[T]) -> T:
         """Return the result of steps."""
         with closing(steps):
             return wait(steps, self.dispatcher.timeout_s, what=WHAT, flush=self.backend.flush)
 
-    def result(self, future: Future[T]) -> T:
+    def result[T](self, future: Future[T]) -> T:
         """Return the result of a request for the catalog."""
         return self.wait(result_steps(future))
 

@@ -2,12 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from crescando.errors import OperationError, ReadCancelledError, StatementError
 from crescando_postgres.errors import PgError
-
-T = TypeVar("T")
 
 
 class Interrupts:
@@ -70,7 +68,7 @@ class Interrupts:
         if self.reason and not self.is_changing:
             raise self._farewell or PgError("57014", f"canceling statement due to {self.reason}")
 
-    async def wait(self, running: Awaitable[T]) -> T:
+    async def wait[T](self, running: Awaitable[T]) -> T:
         """Await a handle of the store or an asyncio future."""
         self._running = running
         if self.reason:
@@ -91,7 +89,7 @@ class Interrupts:
         finally:
             self._running = None
 
-    async def run(self, work: Awaitable[T]) -> T:
+    async def run[T](self, work: Awaitable[T]) -> T:
         """Await a coroutine in a task of its own, so that it can be interrupted unless `is_changing`."""
         return await (work if self.is_changing else self.wait(asyncio.ensure_future(work)))
 

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from time import monotonic
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 import psycopg
 from psycopg import pq
@@ -21,8 +21,6 @@ from crescando_postgres.follow.problems import (
     StoppedError,
     TransientError,
 )
-
-T = TypeVar("T")
 
 VERSION_MIN = 14
 
@@ -217,7 +215,7 @@ class Link:
             known[sql] = self.run_when_unlocked(sql) if retries else self.run(sql)
         return known[sql]
 
-    def in_snapshot(self, read: Callable[[], T]) -> T:
+    def in_snapshot[T](self, read: Callable[[], T]) -> T:
         """Call a function whose queries see one state of the catalog. A lock conflict restarts it."""
         for _ in range(_LOCK_RETRIES):
             try:
@@ -226,7 +224,7 @@ class Link:
                 self.wait()
         return self._in_snapshot(read)
 
-    def _in_snapshot(self, read: Callable[[], T]) -> T:
+    def _in_snapshot[T](self, read: Callable[[], T]) -> T:
         # The timeout keeps a suspended follower from holding back VACUUM.
         self.run("""
             BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
