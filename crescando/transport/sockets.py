@@ -215,7 +215,7 @@ class SocketTransport(NetworkTransport):
             if link.is_connected:
                 link.connection.close()
 
-    async def listen[_Address: (tuple[str, int], str)](self, address: _Address) -> _Address:
+    async def listen[A: (tuple[str, int], str)](self, address: A) -> A:
         """Accept connections and return the address; port 0 takes a free one."""
         if isinstance(address, str):
             server = await self._loop.create_unix_server(self._accept, address)
