@@ -5,12 +5,12 @@ from typing import Any
 
 from crescando.consensus import Ballot
 from crescando_groups.context import Channel, Context
-from crescando_groups.log import PAXOS_MESSAGES, Log, V
+from crescando_groups.log import PAXOS_MESSAGES, Log
 
 Accept, Accepted, Decided = (PAXOS_MESSAGES[tag] for tag in ("accept", "accepted", "decided"))
 
 
-class DirectLog(Log[V]):
+class DirectLog[V](Log[V]):
     """Followers announce their acceptances to each other, which saves one step for n² small packets.
 
     If announcements are lost or too few followers are alive, a follower learns from the leader as usual.
