@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, get_type_hints
 
 from crescando.common.paths import local_path
 from crescando.common.text import utf8_text
@@ -77,7 +77,6 @@ _CLUSTER: dict[str, type] = {
 }
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
 _MONITORING: dict[str, type] = {"enabled": bool, "host": str, "port_offset": int, "ports": dict}
-_TYPES: dict[str, type] = {"int": int, "float": float, "str": str, "bool": bool}
 _TYPE_NAMES = {
     int: "an integer",
     float: "a number",
@@ -466,7 +465,8 @@ def _with_file_names(text: str) -> str:
 
 def _types_of(part: Any) -> dict[str, type]:
     """Return the keys and types of a settings dataclass."""
-    return {key.name: _TYPES.get(str(key.type), str) for key in fields(part)}
+    hints = get_type_hints(part if isinstance(part, type) else type(part))
+    return {x.name: hints[x.name] if hints[x.name] in (int, float, bool) else str for x in fields(part)}
 
 
 def _entries(

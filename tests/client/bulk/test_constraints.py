@@ -297,7 +297,9 @@ def test_a_commit_without_validation_is_refused(store):
     with locked(store._dispatcher, ["child"], None) as held:
         version = held["child"].version
         with pytest.raises(RefusedError, match="lock of table 'parent'"):
-            Load(store._dispatcher, begun.ticket, begun.ticket.schema, lock=version).commit(receipts)
+            Load(store._dispatcher, begun.ticket, begun.ticket.schema, locked_version=version).commit(
+                receipts
+            )
     for lock, message in (
         (version, "lock of table 'child'"),
         (0, "lock of table 'child'"),

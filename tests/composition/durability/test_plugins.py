@@ -27,7 +27,8 @@ def files(path):
     return {x: x.read_bytes() for x in path.rglob("*") if x.is_file() and x.name != "store.lock"}
 
 
-def test_fixture_with_plug_ins_opens(tmp_path):
+def test_fixture_with_plug_ins_opens(tmp_path, monkeypatch):
+    monkeypatch.setattr(sample.Thirds, "__module__", "tests.durability.sample")  # As the fixture names it.
     shutil.copytree(Path(__file__).parent / "stores" / "format-2-plugins", tmp_path / "db")
     select("partitioner", sample.Thirds)
     with crescando.open(tmp_path / "db", routing="broadcast", storages=2) as store:
