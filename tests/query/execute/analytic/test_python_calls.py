@@ -21,7 +21,13 @@ from tests.sql.paths import in_duckdb
 
 FEW, MANY = 300, 1_500
 
-PACKAGES = "crescando.engine", "crescando.catalog.datatypes", "crescando.query", "crescando.client.data"
+PACKAGES = (
+    "crescando.compute",
+    "crescando.engine",
+    "crescando.catalog.datatypes",
+    "crescando.query",
+    "crescando.client.data",
+)
 
 COLUMNS = "id int PRIMARY KEY, n numeric, p numeric(9,2), f float8, at timestamptz, doc jsonb"
 
