@@ -129,11 +129,11 @@ def test_appended_field_changes_the_digest_that_routers_compare(tmp_path, old, n
     program = """if True:
         import sys
         from crescando.routing.store import decode_config
-        from crescando.cluster.nodes.clusterfile import read_cluster_file
-        from crescando.cluster.nodes.recovery.genesis import founding_genesis
         if len(sys.argv) > 1:
             config = bytes.fromhex(sys.argv[1])
-        else:
+        else:  # Only the previous release founds the cluster.
+            from crescando.nodes.clusterfile import read_cluster_file
+            from crescando.nodes.recovery.genesis import founding_genesis
             config = founding_genesis(read_cluster_file("cluster.toml")).config
         print(config.hex(), repr(decode_config(config).digest()).encode().hex())
     """
