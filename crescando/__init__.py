@@ -65,9 +65,9 @@ if TYPE_CHECKING:
     from crescando.client.execution.sql_types import SqlHandle, SqlResult
     from crescando.client.feeds.feed import Feed
     from crescando.client.feeds.subscription import ChangeBatch
+    from crescando.client.locks.statements.advisory import AdvisoryLocks
     from crescando.client.scalar_functions import ScalarFunction, create_function, drop_function
     from crescando.client.table import Table
-    from crescando.client.transactions.locks.advisory import AdvisoryLocks
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.backups.backup import backup, restore
     from crescando.cluster.embedded import open
@@ -187,7 +187,7 @@ _EXPORTS = {
     "cluster.session.interactive": "SerializableTransaction",
     "cluster.session.pinned_snapshot": "Pinned",
     "cluster.session.store": "Session Store",
-    "client.transactions.locks.advisory": "AdvisoryLocks",
+    "client.locks.statements.advisory": "AdvisoryLocks",
 }
 """The public names by module. They load on first use, because every pytest run imports this package."""
 

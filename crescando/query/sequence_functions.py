@@ -6,9 +6,9 @@ from typing import Any
 
 from crescando.catalog import sequences
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import interruptibly
 from crescando.client.execution.sequences import current_sequence, next_values, set_value, state_of
 from crescando.client.futures.waiting import Deadline, Steps, timeout_error
+from crescando.client.locks.catalog import interruptibly
 from crescando.errors import ReadOnlyError, StatementError
 from crescando.query.statement_snapshot import StatementSnapshot
 from crescando.schema import DataType

@@ -26,7 +26,7 @@ from crescando.catalog.namespaces import located
 from crescando.catalog.originals import Original
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import require_unlocked
+from crescando.client.locks.catalog import require_unlocked
 from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
 from crescando.query.bind.binder import bind
 from crescando.query.bind.expansion import opened

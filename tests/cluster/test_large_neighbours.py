@@ -7,9 +7,9 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
+from crescando.client.locks.statements.implicit import ClaimedLocks
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions import write_paths
-from crescando.client.transactions.locks.implicit import ClaimedLocks
 from crescando.client.transactions.merging.merge import Merge
 from crescando.errors import ConflictError, ConstraintError, DeadlockError, LockNotAvailableError
 from tests.cluster.test_large_writes import eventually

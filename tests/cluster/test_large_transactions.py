@@ -11,12 +11,12 @@ import pytest
 
 import crescando
 from crescando import col
+from crescando.client.locks.statements import fences, implicit
 from crescando.client.transactions import write_paths
-from crescando.client.transactions.commit import fences, passage
+from crescando.client.transactions.commit import passage
 from crescando.client.transactions.drafts import draft
 from crescando.client.transactions.drafts.rows import FLUSHED_MAX
 from crescando.client.transactions.forks.statement import ForkedChange
-from crescando.client.transactions.locks import implicit
 from crescando.errors import (
     ConflictError,
     ConstraintError,

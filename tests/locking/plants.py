@@ -5,8 +5,8 @@ from msgspec.structs import replace
 from crescando.client.locks import foreign, implicit
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.questions import Questions, Reply
+from crescando.client.locks.statements.implicit import ClaimedLocks
 from crescando.client.locks.table import LockTable
-from crescando.client.transactions.locks.implicit import ClaimedLocks
 from crescando.locking import delegate, lock_manager
 from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegate import LockDelegate

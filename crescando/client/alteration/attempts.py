@@ -8,18 +8,6 @@ from msgspec.structs import replace
 
 from crescando.client.bulk.pin import Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import (
-    Locked,
-    await_turn,
-    await_unlocked,
-    await_writers,
-    current_waits,
-    holding,
-    interruptibly,
-    locked_table,
-    try_lock_steps,
-)
-from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import (
     Deadline,
@@ -31,7 +19,19 @@ from crescando.client.futures.waiting import (
     wait,
     within,
 )
+from crescando.client.locks.catalog import (
+    Locked,
+    await_turn,
+    await_unlocked,
+    await_writers,
+    current_waits,
+    holding,
+    interruptibly,
+    locked_table,
+    try_lock_steps,
+)
 from crescando.client.locks.table import LockTable
+from crescando.client.locks.turns import Turn
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import Column, Kind
 from crescando.errors import (

@@ -23,8 +23,8 @@ from crescando.client.alteration.dependents import cascaded, dependents, require
 from crescando.client.alteration.validation import Rows, extreme, is_empty, null_violation, verify
 from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import Locked, require_unlocked, table_of
 from crescando.client.futures.procedures import procedure
+from crescando.client.locks.catalog import Locked, require_unlocked, table_of
 from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.compute.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError

@@ -14,8 +14,8 @@ from crescando.catalog.constraints import columns_in
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import check_rows
 from crescando.client.alteration.definitions import Alteration, is_converted
-from crescando.client.execution.locks import current_waits
 from crescando.client.execution.preparation import Preparation
+from crescando.client.locks.catalog import current_waits
 from crescando.compute.statement.ranges import ranges_of_table
 from crescando.compute.statement.row_errors import read_failed
 from crescando.compute.statement.shape import Apply, Assignment, ColumnRef, CopyShape, Kind, Term

@@ -45,12 +45,12 @@ from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import may_have_applied
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE, Dispatcher
 from crescando.client.execution.handles import StepsHandle
-from crescando.client.execution.locks import Locked, await_change, lock_steps, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Deadline, Steps, result_steps
+from crescando.client.locks.catalog import Locked, await_change, lock_steps, unlock_steps
 from crescando.common.threads import Future, Mutex
 from crescando.compute.statement.load_steps import PARTITION_MAX, LoadCount
 from crescando.compute.statement.row_errors import rows_rejected

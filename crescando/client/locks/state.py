@@ -143,7 +143,7 @@ class RowKeys(Struct, frozen=True, array_like=True):
 
 
 class ImplicitLocks(Protocol):
-    """The implicit locks of a `holder` in one table; see `client.transactions.locks.implicit`.
+    """The implicit locks of a `holder` in one table; see `client.locks.statements.implicit`.
 
     While its client grants the table's locks, another transaction can lock only the `examined` names.
     """

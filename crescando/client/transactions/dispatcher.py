@@ -20,15 +20,19 @@ from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import combine_writes, writes_of
 from crescando.client.execution.dispatcher import READER, Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
-from crescando.client.execution.locks import DdlWaits, ddl_waits
 from crescando.client.execution.subsessions import refuse_change
-from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.locks.catalog import DdlWaits, ddl_waits
 from crescando.client.locks.held import held_by_others
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import RowKeys
+from crescando.client.locks.statements.locking_reads import StoredRow as StoredRow
+from crescando.client.locks.statements.locking_reads import lock_rows
+from crescando.client.locks.statements.moves import Trails
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
+from crescando.client.locks.turns import Turn
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.anticipation import Announced
 from crescando.client.transactions.buffer.enforcement import Enforcement
@@ -40,10 +44,6 @@ from crescando.client.transactions.commit.certification import leave_snapshot
 from crescando.client.transactions.commit.completion import complete
 from crescando.client.transactions.flights import TOO_LATE, QueuedStatement, StatementFlight, without_frames
 from crescando.client.transactions.interrupts import Finalizer
-from crescando.client.transactions.locks.locking_reads import StoredRow as StoredRow
-from crescando.client.transactions.locks.locking_reads import lock_rows
-from crescando.client.transactions.locks.moves import Trails
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.client.transactions.mode import DEFAULT_MODE, Mode
 from crescando.client.transactions.runner import RECOVERABLE, StatementRunner, has_identities
 from crescando.client.transactions.starvation import Retry

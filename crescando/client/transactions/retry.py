@@ -16,9 +16,9 @@ from threading import get_ident
 from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Deadline, Steps, wait, wait_async, within
+from crescando.client.locks.catalog import locked_table
 from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions.mode import DEFAULT_MODE, Mode

@@ -12,9 +12,11 @@ from crescando.client.execution.dispatcher import Catalog, Rebindable
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.row_draws import needs_search
-from crescando.client.execution.turns import related_names
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.statements.locking_reads import read_locked
+from crescando.client.locks.statements.table_locks import LockMode
+from crescando.client.locks.turns import related_names
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.anticipation import Announced, Anticipation, may_ask_repeatedly
 from crescando.client.transactions.buffer.conflicts import depends_on_rows, write_resolving
@@ -27,8 +29,6 @@ from crescando.client.transactions.buffer.read_point import Repeats
 from crescando.client.transactions.buffer.repeated_rows import needs_numbers, write_numbering
 from crescando.client.transactions.buffer.row_statements import ByKey, row_statement
 from crescando.client.transactions.commit.certification import validate_read_only
-from crescando.client.transactions.locks.locking_reads import read_locked
-from crescando.client.transactions.locks.table_locks import LockMode
 from crescando.client.transactions.versions import bound_to, following_locks, is_equivalent
 from crescando.client.transactions.workspace import Workspace, schema_conflict
 from crescando.client.transactions.write_paths import Choice, Form, Route, WriteFacts

@@ -8,9 +8,9 @@ from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.reuse import without_reuse
-from crescando.client.execution.turns import Turn
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.turns import Turn
 from crescando.client.transactions.interrupts import Finalizer
 from crescando.compute.expressions.row_hash import hash_row
 from crescando.compute.statement.shape import Kind

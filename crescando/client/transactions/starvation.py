@@ -7,7 +7,7 @@ stops them; see `forks.fenced_attempts`.
 from collections.abc import Iterable
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.turns import Turn
+from crescando.client.locks.turns import Turn
 from crescando.common.clock import time
 
 STARVED_CONFLICTS, STARVED_S = 4, 1.0

@@ -17,6 +17,7 @@ from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import still_pending
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.transactions.buffer.anticipation import Anticipation
 from crescando.client.transactions.buffer.blind_updates import BlindUpdates
 from crescando.client.transactions.buffer.enforcement import Enforcement
@@ -30,7 +31,6 @@ from crescando.client.transactions.buffer.reads import ReadSet
 from crescando.client.transactions.commit.ending import Ending
 from crescando.client.transactions.commit.passage import passage_for
 from crescando.client.transactions.commit.rounds import Rounds
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.client.transactions.merging.errors import UnmergeableError
 from crescando.client.transactions.mode import Mode
 from crescando.client.transactions.sender import Sender

@@ -73,9 +73,9 @@ if TYPE_CHECKING:
         LoadWriteName,
     )
     from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
+    from crescando.client.locks.statements.advisory import AdvisoryLocks
     from crescando.client.table import Table
     from crescando.client.transactions.dispatcher import TransactionDispatcher
-    from crescando.client.transactions.locks.advisory import AdvisoryLocks
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.session.executors import Executors
     from crescando.cluster.session.interactive import SerializableTransaction
@@ -264,7 +264,7 @@ class Session:
         ...     asyncio.run(compete(store.advisory_locks(), store.advisory_locks()))
         False
         """
-        from crescando.client.transactions.locks.advisory import AdvisoryLocks
+        from crescando.client.locks.statements.advisory import AdvisoryLocks
 
         self._dispatcher.check_entry()
         return AdvisoryLocks(self._dispatcher)

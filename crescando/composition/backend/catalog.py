@@ -13,8 +13,8 @@ from crescando.catalog.differences import changes
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.catalog.names import Namespace
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import locked_table
 from crescando.client.futures.promise import fail, resolve
+from crescando.client.locks.catalog import locked_table
 from crescando.common.threads import Future
 from crescando.composition.backend.config import ConfigRequests, PollCheck
 from crescando.composition.backend.lost_objects import LostObjects

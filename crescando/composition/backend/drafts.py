@@ -6,8 +6,8 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from crescando.client.execution.locks import RESEND_S
 from crescando.client.futures.promise import fail, resolve
+from crescando.client.locks.catalog import RESEND_S
 from crescando.common.threads import Future
 from crescando.composition.backend.catalog import CatalogRequests
 from crescando.composition.backend.driver import resolving

@@ -17,8 +17,8 @@ from crescando.catalog.remarks import with_originals
 from crescando.client.alteration.definitions import prepared_schema
 from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import await_unlocked
 from crescando.client.futures.procedures import finish_regardless
+from crescando.client.locks.catalog import await_unlocked
 from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError
 from crescando.expressions.expression import Identifier, resolve

@@ -11,7 +11,7 @@ from crescando.catalog.remarks import with_originals
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import require_unlocked
+from crescando.client.locks.catalog import require_unlocked
 from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.errors import CrescandoError, RefusedError, StatementError
 from crescando.expressions.parser import parse_where

@@ -1,8 +1,8 @@
 """LOCK TABLE."""
 
-from crescando.client.execution.locks import interruptibly, table_of
+from crescando.client.locks.catalog import interruptibly, table_of
+from crescando.client.locks.statements.table_locks import LockMode, unavailable
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.table_locks import LockMode, unavailable
 from crescando.errors import RefusedError, StatementError, is_contention
 from crescando.query.execute.running import StatementRun
 from crescando.roles.protocol.commits import require_writable

@@ -24,8 +24,8 @@ from crescando.client.alteration.changes import apply_alteration
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.alteration.dependents import sequence_dependents
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import require_unlocked
 from crescando.client.execution.sequences import missing_sequence, state_of
+from crescando.client.locks.catalog import require_unlocked
 from crescando.errors import OUTDATED, CrescandoError, PostgresError, Refused, RefusedError
 from crescando.query.ddl.changes import with_column_changed
 from crescando.query.ddl.sequence_options import with_options

@@ -7,7 +7,7 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.changes import listed_tables, require_table
 from crescando.client.alteration.copies import create_copy, on_copy, with_identities
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import await_writers, interruptibly, table_of
+from crescando.client.locks.catalog import await_writers, interruptibly, table_of
 from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.errors import DeadlineError, RefusedError, StatementError, TableChangedError
 from crescando.locking.modes import LockMode

@@ -23,7 +23,7 @@ from crescando.client.alteration.changes import prepared_rows
 from crescando.client.alteration.definitions import Alteration, prepared_schema, requirements
 from crescando.client.alteration.dependents import dependents
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import require_unlocked
+from crescando.client.locks.catalog import require_unlocked
 from crescando.errors import PostgresError, RefusedError
 from crescando.expressions.parser import parse_where
 from crescando.query.ddl.alter import without_column

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 
-from crescando.client.execution.locks import DdlWaits, ddl_waits, interruptibly
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.catalog import DdlWaits, ddl_waits, interruptibly
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.query.execute.running import StatementRun, verified
 from crescando.schema import TableSchema
 from crescando.sql.tree import Parsed

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, cast
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import PENDING, ControlHandle, WriteHandle, _Handle
 from crescando.client.execution.sql_types import Fetches
-from crescando.client.execution.turns import Turn
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
-from crescando.client.transactions.locks.table_locks import TableLocks
+from crescando.client.locks.statements.table_locks import TableLocks
+from crescando.client.locks.turns import Turn
 from crescando.common.logs import get_logger
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future

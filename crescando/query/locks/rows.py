@@ -14,11 +14,11 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.answer import Answer
+from crescando.client.locks.statements.moves import Trail
 from crescando.client.memory.row_memory import claim_rows
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.layout import Values, identity_columns
 from crescando.client.transactions.dispatcher import StoredRow, TransactionDispatcher
-from crescando.client.transactions.locks.moves import Trail
 from crescando.compute.statement.shape import Column
 from crescando.errors import ConflictError
 from crescando.expressions.expression import InList, Literal, Placeholder

@@ -7,8 +7,8 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.integrity.key_changes import HashBag, hashes_of, positions_in, without_nulls
 from crescando.client.locks.held import KEYS_MAX
+from crescando.client.locks.statements.locking_reads import not_available
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.locking_reads import not_available
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.shape import Column
 from crescando.query.execute.running import StatementRun

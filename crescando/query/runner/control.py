@@ -12,9 +12,9 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, block_all, checked_timeout
+from crescando.client.locks.catalog import UNLOCK_TIMEOUT_S
 from crescando.client.transactions.mode import Mode
 from crescando.client.transactions.retry import finish, retrying
 from crescando.common.signals import ends_work, refuse_blocking

@@ -8,10 +8,10 @@ from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.locks.statements.load_locks import LoadLocks
 from crescando.client.memory.guard import ClientGuard
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.load_locks import LoadLocks
 from crescando.client.transactions.merging.errors import UnmergeableError
 from crescando.errors import (
     DeadlineError,

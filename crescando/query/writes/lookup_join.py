@@ -14,6 +14,8 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.preparation import Preparation, SizeEstimate
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.statements.claims import RowClaim
+from crescando.client.locks.statements.implicit import StatementLocks
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.atomic.guarded import Guard, guarded_write
 from crescando.client.transactions.atomic.infallible import may_reject
@@ -21,8 +23,6 @@ from crescando.client.transactions.atomic.write import is_plain
 from crescando.client.transactions.buffer.layout import condition, layout_of
 from crescando.client.transactions.commit.certification import position_of
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.claims import RowClaim
-from crescando.client.transactions.locks.implicit import StatementLocks
 from crescando.client.transactions.merging.merge import LargeChange
 from crescando.compute.expressions.casts import domain_errors
 from crescando.compute.statement.ranges import ranges_of_table

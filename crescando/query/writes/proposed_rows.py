@@ -15,8 +15,8 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.checks import BoundCheck
 from crescando.client.integrity.key_changes import KeyChanges, columns_of, without_nulls
 from crescando.client.integrity.keys import ComputedKey
+from crescando.client.locks.statements.claims import Claim, ValueClaim
 from crescando.client.memory.guard import ClientGuard
-from crescando.client.transactions.locks.claims import Claim, ValueClaim
 from crescando.client.transactions.merging.effects import Effects
 from crescando.client.transactions.merging.merge import LargeChange, Merge
 from crescando.client.transactions.merging.staging import TAG, StagingArea, StagingTable

@@ -18,11 +18,11 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.execution.generated import nulls
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.integrity.key_changes import Columns, HashBag, hashes_of
+from crescando.client.locks.statements.fences import fenced_rows
+from crescando.client.locks.statements.selections import selection_by_hashes
 from crescando.client.memory.guard import ClientGuard
 from crescando.client.transactions import write_paths
-from crescando.client.transactions.commit.fences import fenced_rows
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.selections import selection_by_hashes
 from crescando.client.transactions.merging.effects import Effects
 from crescando.client.transactions.merging.merge import LargeChange, Merge, MergedStatement, run_merge
 from crescando.client.transactions.merging.requests import assigned_values

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
+from crescando.client.locks.catalog import interruptibly
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.transactions.dispatcher import TransactionDispatcher
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.errors import DeadlockError, TableChangedError
 from crescando.query.execute.running import StatementRun
 from crescando.schema import TableSchema

@@ -17,7 +17,7 @@ SERVICES = """
     certificates types common.logs common.text compute.warming locking.messages locking.queues
     client.data.arrow client.data.printing client.data.room client.futures.waiting client.futures.workers
     client.execution.copied_rows client.execution.outages client.execution.sql_types
-    client.locks.listing client.locks.questions client.locks.table client.transactions.locks.load_locks
+    client.locks.listing client.locks.questions client.locks.table client.locks.statements.load_locks
     client.memory.host_memory client.memory.pool query.usage composition.runtime.interpreter
     cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor
     cluster.session.inspection

@@ -15,7 +15,7 @@ from postgres_schedules import PostgresSessions, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
 import crescando
-from crescando.client.transactions.locks.implicit import ClaimedLocks
+from crescando.client.locks.statements.implicit import ClaimedLocks
 from crescando.locking.modes import LockStrength
 from tests.scale import full_only, scaled
 

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from test_postgres_dialect import referee  # noqa: F401
 
-from crescando.client.transactions.locks import moves
+from crescando.client.locks.statements import moves
 from tests.scale import quick_cases, scaled
 
 # PostgreSQL handles foreign keys in the order of their creation, whereas the store runs cascades first.

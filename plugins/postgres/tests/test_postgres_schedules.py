@@ -13,8 +13,8 @@ from crescando_postgres.copy import incoming
 from postgres_schedules import THRESHOLDS, PostgresSessions, Schedule, ScheduleError, ServerSessions
 from test_postgres_dialect import referee  # noqa: F401
 
+from crescando.client.locks.statements.load_locks import LoadLocks
 from crescando.client.transactions.commit.ending import Ending
-from crescando.client.transactions.locks.load_locks import LoadLocks
 from crescando.client.transactions.runner import StatementRunner
 from crescando.locking.modes import LockMode
 from crescando.locking.queues import LockQueues

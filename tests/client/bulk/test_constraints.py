@@ -24,8 +24,8 @@ from crescando import LoadTicket, PartReceipt
 from crescando.certificates import Authority
 from crescando.client.bulk import stored_rows, validation
 from crescando.client.bulk.load import Load
-from crescando.client.execution.locks import lock_steps
 from crescando.client.futures.waiting import wait
+from crescando.client.locks.catalog import lock_steps
 from crescando.errors import (
     ConflictError,
     ConstraintError,

@@ -2,8 +2,8 @@
 
 from contextlib import contextmanager
 
-from crescando.client.execution.locks import holding, lock_steps
 from crescando.client.futures.waiting import wait
+from crescando.client.locks.catalog import holding, lock_steps
 
 
 @contextmanager

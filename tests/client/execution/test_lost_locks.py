@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 import crescando
-from crescando.client.execution.locks import release
+from crescando.client.locks.catalog import release
 from crescando.errors import DeadlineError
 from tests.client.execution.table_locks import locked
 

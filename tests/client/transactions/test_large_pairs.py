@@ -3,9 +3,9 @@
 import pytest
 
 from crescando.client.locks import requester
+from crescando.client.locks.statements import claims
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer import locking_overlay, lookups
-from crescando.client.transactions.locks import claims
 from crescando.query.writes import conflict
 from tests.client.transactions.test_cluster_locks import blocked, count_requests, pair, pool, stack  # noqa: F401
 from tests.scale import quick_cases, quick_cover

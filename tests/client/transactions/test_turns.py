@@ -11,7 +11,7 @@ import pytest
 import crescando
 from crescando import dbapi
 from crescando.certificates import Authority
-from crescando.client.execution import turns
+from crescando.client.locks import turns
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions import starvation, write_paths
 from crescando.client.transactions.atomic.write import AtomicWrite

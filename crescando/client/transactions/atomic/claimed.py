@@ -14,12 +14,12 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag
 from crescando.client.integrity.keys import with_nulls
+from crescando.client.locks.statements.claims import Claim, RowClaim, ValueClaim
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.atomic.inserts import InsertedRows
 from crescando.client.transactions.buffer.layout import FEW, TableLayout, Values, layout_of
 from crescando.client.transactions.buffer.reads import ReadSet, count_of, counting
-from crescando.client.transactions.locks.claims import Claim, RowClaim, ValueClaim
 from crescando.client.transactions.sender import Sender
 from crescando.compute.expressions.row_hash import hash_each
 from crescando.compute.statement.shape import Kind

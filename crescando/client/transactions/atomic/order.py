@@ -33,6 +33,7 @@ from crescando.client.execution.write_sizes import may_be_large, needs_estimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all
+from crescando.client.locks.statements.table_locks import await_sequence
 from crescando.client.transactions.atomic.infallible import depends_on_parameters, returns_one_row
 from crescando.client.transactions.atomic.returned_size import needs_measuring
 from crescando.client.transactions.atomic.speculative import Speculation
@@ -46,7 +47,6 @@ from crescando.client.transactions.atomic.write import (
     speculation_of,
 )
 from crescando.client.transactions.buffer.growth import may_lengthen
-from crescando.client.transactions.locks.table_locks import await_sequence
 from crescando.common.threads import Future, new_mutex
 from crescando.compute.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError

@@ -32,17 +32,17 @@ from crescando.client.execution.batches import (
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
-from crescando.client.execution.locks import await_change
 from crescando.client.execution.preparation import Preparation, SizeEstimate, can_fork
 from crescando.client.execution.row_draws import needs_search
-from crescando.client.execution.turns import related_names
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.integrity.violations import PendingViolationError, still_pending
+from crescando.client.locks.catalog import await_change
 from crescando.client.locks.deadlocks import RUNNING, LastingDeadlockError, for_caller, self_deadlock
 from crescando.client.locks.table import LockTable
+from crescando.client.locks.turns import related_names
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.atomic import returned_size
 from crescando.client.transactions.atomic.guarded import Guard, guarded_write
@@ -739,8 +739,8 @@ class AtomicWrite:
 
     def _lock(self, locked: ExitStack, *, before_waiting: Callable[[], None]) -> Steps[bool]:
         """Claim its rows until `locked` closes; return whether that needed a wait."""
+        from crescando.client.locks.statements.implicit import StatementLocks
         from crescando.client.transactions.atomic.claimed import claims_of
-        from crescando.client.transactions.locks.implicit import StatementLocks
 
         locks = locked.enter_context(closing(StatementLocks(self._dispatcher.home)))
         return locks.lock_writes(self._writes, claims_of(self._dispatcher, self._writes), before_waiting)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import LockedRow
+from crescando.client.locks.statements.moves import Trails
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.layout import (
     Predicate,
@@ -34,7 +35,6 @@ from crescando.client.transactions.buffer.overlay import (
 )
 from crescando.client.transactions.buffer.reads import ReadSet, RecordedRead, check_shape
 from crescando.client.transactions.commit.effects import Effects
-from crescando.client.transactions.locks.moves import Trails
 from crescando.client.transactions.sender import Sender
 from crescando.compute.expressions.row_hash import hash_each
 from crescando.compute.statement.ranges import key_ranges

@@ -14,6 +14,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import only_locked
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import LockedRow
+from crescando.client.locks.statements.moves import Trail
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.layout import WRITTEN_KEYS_MAX, Name, TableLayout, Values
 from crescando.client.transactions.buffer.lookups import Found, Lookup
@@ -29,7 +30,6 @@ from crescando.client.transactions.buffer.probes import Probe
 from crescando.client.transactions.buffer.reads import ReadSet, RecordedRead, count_of, counting, digest_of
 from crescando.client.transactions.commit.effects import Effects
 from crescando.client.transactions.commit.rounds import SHARED_MAX, Rounds
-from crescando.client.transactions.locks.moves import Trail
 from crescando.client.transactions.sender import Sender
 from crescando.client.transactions.versions import bound_to
 from crescando.compute.statement.ranges import key_ranges

@@ -23,6 +23,7 @@ from crescando.client.execution.local_rows import columns_of, outcome_of, output
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.statements.moves import Moves
 from crescando.client.memory.row_memory import claim_rows
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.equal_rows import OCCURRENCE, occurrences
@@ -41,7 +42,6 @@ from crescando.client.transactions.buffer.layout import (
 )
 from crescando.client.transactions.buffer.reads import ReadSet, RecordedRead, count_of, counting
 from crescando.client.transactions.commit.effects import Effects
-from crescando.client.transactions.locks.moves import Moves
 from crescando.client.transactions.sender import Sender
 from crescando.client.transactions.write_paths import LargeWriteError
 from crescando.compute import guard

@@ -12,10 +12,10 @@ from itertools import chain
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import RESENDS_MAX
-from crescando.client.execution.locks import await_change
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.catalog import await_change
 from crescando.client.locks.fence_holders import are_unwritten, await_statement
 from crescando.client.locks.locker import Locker
 from crescando.client.transactions.buffer.layout import FEW

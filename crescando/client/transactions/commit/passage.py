@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from crescando.catalog.constraints import Check
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.statements.fences import fence_guards, written_keys
 from crescando.client.transactions.buffer.layout import TableLayout, layout_of
 from crescando.client.transactions.buffer.reads import ReadSet, digest_of
-from crescando.client.transactions.commit.fences import fence_guards, written_keys
 from crescando.client.transactions.sender import Sender
 from crescando.common.scopes import merged
 from crescando.compute.expressions.row_hash import WORD

@@ -9,8 +9,9 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from crescando.client.execution.locks import locked_table
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.catalog import locked_table
+from crescando.client.locks.statements.table_locks import TableLocks
 from crescando.client.transactions.buffer.reads import RecordedRead
 from crescando.client.transactions.commit.certification import (
     are_temporary,
@@ -21,7 +22,6 @@ from crescando.client.transactions.commit.certification import (
     passing_fences,
     position_of,
 )
-from crescando.client.transactions.locks.table_locks import TableLocks
 from crescando.client.transactions.sender import Sender
 from crescando.compute.statement.shape import Kind, Parameter, Shape
 from crescando.engine.validate import StaleShape, validate_shape

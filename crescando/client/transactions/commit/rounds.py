@@ -19,13 +19,13 @@ from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.statements.moves import Trails
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions.buffer.layout import FEW, TableLayout, Values, coalesced
 from crescando.client.transactions.buffer.lookups import Found, Lookup
 from crescando.client.transactions.commit.certification import commit_request, position_of
 from crescando.client.transactions.commit.effects import Effects
 from crescando.client.transactions.interrupts import run_uninterrupted
-from crescando.client.transactions.locks.moves import Trails
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
 from crescando.compute.expressions.row_hash import hash_row

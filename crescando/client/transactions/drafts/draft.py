@@ -21,10 +21,11 @@ from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy
 from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import Locked, interruptibly, table_of
 from crescando.client.execution.preparation import can_fork
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, completion_steps, result_steps, wait
+from crescando.client.locks.catalog import Locked, interruptibly, table_of
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.transactions.atomic.guarded import fork_write, guarded_write
 from crescando.client.transactions.buffer.overlay import Overlay
 from crescando.client.transactions.commit.certification import are_temporary, leave_snapshot, position_of
@@ -42,7 +43,6 @@ from crescando.client.transactions.drafts.catalog import (
 from crescando.client.transactions.drafts.deferred import DeferredTables, can_defer
 from crescando.client.transactions.drafts.pipeline import Pipeline
 from crescando.client.transactions.drafts.rows import BufferedRows
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.client.transactions.sender import Sender
 from crescando.common.threads import Future, Mutex
 from crescando.errors import (

@@ -11,7 +11,7 @@ from functools import partial
 
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.client.transactions.commit.fences import everything
+from crescando.client.locks.statements.fences import everything
 from crescando.client.transactions.forks.statement import ForkedChange
 from crescando.client.transactions.merging.errors import BusyTableError
 from crescando.client.transactions.workspace import Workspace

@@ -7,10 +7,10 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.statements.table_locks import TableLocks
 from crescando.client.transactions.buffer.enforcement import Enforcement
 from crescando.client.transactions.buffer.overlay import Overlay
 from crescando.client.transactions.drafts.draft import Draft
-from crescando.client.transactions.locks.table_locks import TableLocks
 from crescando.client.transactions.mode import Mode
 from crescando.client.transactions.sender import Sender
 from crescando.locking.modes import LockMode

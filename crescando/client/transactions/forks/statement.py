@@ -11,22 +11,22 @@ from crescando.client.alteration.validation import Rows, dangling_values, verify
 from crescando.client.bulk.load_plan import LoadPlan
 from crescando.client.execution.claims import may_have_applied
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import Locked
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, wait
 from crescando.client.futures.workers import WorkerPool
+from crescando.client.locks.catalog import Locked
 from crescando.client.locks.deadlocks import with_statement
+from crescando.client.locks.statements.claims import RowClaim
+from crescando.client.locks.statements.fences import NOTHING, everything, fence_for, fenced_rows
+from crescando.client.locks.statements.load_locks import LoadLocks
+from crescando.client.locks.statements.selections import KeyTest, selection_by_predicate
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.deferral import ALL_ROWS
 from crescando.client.transactions.buffer.layout import Values
-from crescando.client.transactions.commit.fences import NOTHING, everything, fence_for, fenced_rows
 from crescando.client.transactions.drafts.backend import DraftDispatcher, PrivateBackend
 from crescando.client.transactions.flights import TOO_LATE, without_frames
 from crescando.client.transactions.forks.owner import Owner
 from crescando.client.transactions.forks.tables import ForkedTables
-from crescando.client.transactions.locks.claims import RowClaim
-from crescando.client.transactions.locks.load_locks import LoadLocks
-from crescando.client.transactions.locks.selections import KeyTest, selection_by_predicate
 from crescando.client.transactions.merging.effects import Footprint
 from crescando.client.transactions.merging.merge import LargeChange
 from crescando.client.transactions.versions import has_same_definition

@@ -17,16 +17,16 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import ForeignKey
-from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, result_steps, wait
+from crescando.client.locks.catalog import interruptibly
+from crescando.client.locks.statements.fences import NOTHING, everything, fence_for, united
+from crescando.client.locks.statements.implicit import LargeLocks
+from crescando.client.locks.statements.selections import KeyTest, selection_by_predicate
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions.buffer.overlay import Overlay
-from crescando.client.transactions.commit.fences import NOTHING, everything, fence_for, united
 from crescando.client.transactions.drafts.draft import Draft
 from crescando.client.transactions.forks.owner import Owner
-from crescando.client.transactions.locks.implicit import LargeLocks
-from crescando.client.transactions.locks.selections import KeyTest, selection_by_predicate
 from crescando.client.transactions.merging.errors import BusyTableError
 from crescando.client.transactions.versions import bound_to, has_same_definition
 from crescando.errors import RefusedError, TableChangedError, is_contention

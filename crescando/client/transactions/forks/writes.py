@@ -8,15 +8,15 @@ from crescando.client.bulk.tickets import LoadRuleName, LoadWriteName
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.preparation import Preparation
+from crescando.client.locks.statements.claims import RowClaim
+from crescando.client.locks.statements.fences import everything
 from crescando.client.transactions.atomic.guarded import guarded_write
 from crescando.client.transactions.atomic.infallible import may_reject
 from crescando.client.transactions.atomic.update_guards import UpdateGuard, satisfies_checks
 from crescando.client.transactions.buffer import growth
 from crescando.client.transactions.buffer.layout import coalesced, layout_of
 from crescando.client.transactions.commit.certification import position_of
-from crescando.client.transactions.commit.fences import everything
 from crescando.client.transactions.forks.statement import ForkedChange
-from crescando.client.transactions.locks.claims import RowClaim
 from crescando.client.transactions.merging.errors import UnmergeableError, declining
 from crescando.client.transactions.merging.requests import merge_request
 from crescando.client.transactions.write_paths import count_rows

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from crescando.catalog.constraints import ForeignKey, Unique
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.transactions.locks.claims import Claim, RowClaim, ValueClaim, claim_on_rows
+from crescando.client.locks.statements.claims import Claim, RowClaim, ValueClaim, claim_on_rows
 from crescando.client.transactions.merging.changes import TableChanges
 from crescando.client.transactions.merging.effects import Footprint
 from crescando.schema import TableSchema

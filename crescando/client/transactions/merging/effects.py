@@ -7,7 +7,7 @@ from typing import NamedTuple
 from crescando.catalog.constraints import Constraint, ForeignKey, Key, Unique, columns_in
 from crescando.client.integrity.checks import row_condition
 from crescando.client.integrity.key_changes import columns_of
-from crescando.client.transactions.commit.fences import everything
+from crescando.client.locks.statements.fences import everything
 from crescando.client.transactions.merging.errors import UnmergeableError
 from crescando.compute.statement.row_keys import identifying_key, with_row_key
 from crescando.schema import Fence, TableSchema

@@ -23,7 +23,12 @@ from crescando.client.alteration.validation import Rows as StoredRows
 from crescando.client.bulk.pin import Pinned
 from crescando.client.execution.claims import Claims, keys_by_id, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import (
+from crescando.client.execution.preparation import Preparation, can_fork
+from crescando.client.futures.waiting import Steps, completion_steps
+from crescando.client.futures.workers import outside_pool
+from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in, share_only_a_hash
+from crescando.client.integrity.violations import dangling, duplicate, orphaned
+from crescando.client.locks.catalog import (
     DdlWaits,
     Locked,
     await_change,
@@ -31,17 +36,12 @@ from crescando.client.execution.locks import (
     interruptibly,
     locked_table,
 )
-from crescando.client.execution.preparation import Preparation, can_fork
-from crescando.client.futures.waiting import Steps, completion_steps
-from crescando.client.futures.workers import outside_pool
-from crescando.client.integrity.key_changes import Hashes, counts_after, positions_in, share_only_a_hash
-from crescando.client.integrity.violations import dangling, duplicate, orphaned
+from crescando.client.locks.statements.claims import Claim
+from crescando.client.locks.statements.implicit import LargeLocks, StatementLocks
+from crescando.client.locks.statements.selections import KeyTest
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.transactions.atomic.guarded import guarded_write
 from crescando.client.transactions.commit.certification import position_of
-from crescando.client.transactions.locks.claims import Claim
-from crescando.client.transactions.locks.implicit import LargeLocks, StatementLocks
-from crescando.client.transactions.locks.selections import KeyTest
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.client.transactions.merging.cascades import run_actions
 from crescando.client.transactions.merging.changes import TableChanges
 from crescando.client.transactions.merging.claims import claims_of

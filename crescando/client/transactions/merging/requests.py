@@ -13,9 +13,9 @@ from crescando.client.bulk.snapshot_pages import SnapshotPages
 from crescando.client.data.column_rows import ColumnRows
 from crescando.client.execution.generated import nulls
 from crescando.client.integrity.key_changes import Columns
+from crescando.client.locks.statements.fences import fenced_rows
+from crescando.client.locks.statements.selections import selection_by_predicate
 from crescando.client.memory.guard import ClientGuard
-from crescando.client.transactions.commit.fences import fenced_rows
-from crescando.client.transactions.locks.selections import selection_by_predicate
 from crescando.client.transactions.merging.changes import rejection
 from crescando.client.transactions.merging.effects import Effects
 from crescando.client.transactions.merging.errors import UnmergeableError

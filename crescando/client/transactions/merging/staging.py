@@ -11,8 +11,8 @@ from crescando.client.alteration.copies import begin_insertion
 from crescando.client.bulk.load import Load
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.data.intake import TypedRows
-from crescando.client.execution.locks import UNLOCK_TIMEOUT_S
 from crescando.client.futures.waiting import result_steps, wait
+from crescando.client.locks.catalog import UNLOCK_TIMEOUT_S
 from crescando.client.transactions.drafts.catalog import serving_name
 from crescando.compute.statement.shape import Column
 from crescando.errors import CrescandoError, RowsRejectedError

@@ -11,8 +11,8 @@ from unittest.mock import patch
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.keys import NULL
 from crescando.client.locks import foreign, long_waits, questions, requester
+from crescando.client.locks.statements.implicit import TableClaims
 from crescando.client.locks.table import LockTable
-from crescando.client.transactions.locks.implicit import TableClaims
 from crescando.locking import delegate, records
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import ADVISORY, Name

@@ -12,7 +12,7 @@ from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import only_locked
 from crescando.client.locks.state import LockedRow
-from crescando.client.transactions.locks.implicit import LargeLocks
+from crescando.client.locks.statements.implicit import LargeLocks
 from crescando.errors import DeadlockError, OperationError
 from crescando.locking.messages import LoggedLock, NamedKey, TableState, TableTurn
 from crescando.locking.modes import LockMode, LockStrength

@@ -22,7 +22,7 @@ from crescando import (
     errors,
 )
 from crescando.client.execution.copied_rows import default_values, insert_copied
-from crescando.client.transactions.locks.load_locks import LoadLocks
+from crescando.client.locks.statements.load_locks import LoadLocks
 from crescando.schema import DIGITS_MAX
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.parser.copy import Copy

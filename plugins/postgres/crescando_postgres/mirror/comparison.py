@@ -6,7 +6,7 @@ from typing import NamedTuple
 import numpy as np
 
 from crescando.catalog.names import MIRROR_ENTRY
-from crescando.client.execution.locks import table_of
+from crescando.client.locks.catalog import table_of
 from crescando.client.transactions.buffer.layout import condition, conjunction, layout_of
 from crescando.cluster.session.store import Session
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN

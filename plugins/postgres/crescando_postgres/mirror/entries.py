@@ -32,7 +32,7 @@ from crescando.catalog.source_objects import SourceObjects
 from crescando.catalog.sources import Gap, gap_of, with_gap, with_option
 from crescando.catalog.user_types import EnumType
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import table_of
+from crescando.client.locks.catalog import table_of
 from crescando.errors import Refused, RefusedError
 from crescando.query.ddl.user_types import with_type_replaced
 from crescando.roles.protocol.requests import Request

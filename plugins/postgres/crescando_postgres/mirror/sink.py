@@ -34,7 +34,7 @@ from crescando.catalog.user_types import TYPE_ENTRY, EnumType
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import rooms
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.execution.locks import table_of
+from crescando.client.locks.catalog import table_of
 from crescando.client.transactions.atomic.guarded import fork_write
 from crescando.client.transactions.commit.certification import STEP_BYTES
 from crescando.cluster.session.store import Session

@@ -12,8 +12,8 @@ from itertools import count
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
-from crescando.client.execution.locks import RESEND_S
 from crescando.client.futures.waiting import Steps
+from crescando.client.locks.catalog import RESEND_S
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions.buffer.layout import Name

@@ -22,11 +22,11 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import Locks, in_parts, locks_of_others, only_locked
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import Coverage, RowKeys
+from crescando.client.locks.statements.claims import Claim, NamedRows, RowClaim, ValueClaim
+from crescando.client.locks.statements.held_rows import AskedRows
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions.buffer.layout import Name, layout_of
 from crescando.client.transactions.buffer.overlay import are_same
-from crescando.client.transactions.locks.claims import Claim, NamedRows, RowClaim, ValueClaim
-from crescando.client.transactions.locks.held_rows import AskedRows
 from crescando.common.clock import time
 from crescando.compute.columns.sort_keys import Mask
 from crescando.errors import ConflictError, ReadCancelledError, RefusedError

@@ -19,12 +19,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.turns import Turn
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, block, result_steps, wait
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import LockTable
+from crescando.client.locks.turns import Turn
 from crescando.common.threads import Future
 from crescando.errors import (
     LOCKED,

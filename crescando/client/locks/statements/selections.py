@@ -7,10 +7,10 @@ itself, and other writers ask whether their keys pass it; see `client.locks.fenc
 from collections.abc import Callable, Sequence
 
 from crescando.client.integrity.key_changes import HashBag
+from crescando.client.locks.statements.claims import are_among
+from crescando.client.locks.statements.fences import fits_fence
 from crescando.client.transactions.atomic.infallible import conjuncts
 from crescando.client.transactions.buffer.layout import Values
-from crescando.client.transactions.commit.fences import fits_fence
-from crescando.client.transactions.locks.claims import are_among
 from crescando.compute.scalar.terms import compile_term
 from crescando.engine.validate import columns_of
 from crescando.roles.protocol.requests import Request

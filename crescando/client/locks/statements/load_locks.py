@@ -17,14 +17,14 @@ from crescando.client.bulk.load_plan import LoadPlan, with_nulls
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.staged_part import StagedPart
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.locks import interruptibly
 from crescando.client.futures.waiting import Steps, completion_steps
 from crescando.client.futures.workers import outside_pool
 from crescando.client.integrity.key_changes import KeyChanges, columns_of
+from crescando.client.locks.catalog import interruptibly
+from crescando.client.locks.statements.claims import ValueClaim
+from crescando.client.locks.statements.implicit import LargeLocks, StatementLocks
+from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.transactions import write_paths
-from crescando.client.transactions.locks.claims import ValueClaim
-from crescando.client.transactions.locks.implicit import LargeLocks, StatementLocks
-from crescando.client.transactions.locks.table_locks import LockMode, TableLocks
 from crescando.compute.statement.shape import Column
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength

@@ -21,6 +21,7 @@ from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import HashBag, Hashes, positions_in
 from crescando.client.integrity.keys import with_nulls
+from crescando.client.locks.statements.fences import fenced_rows, predicate_of
 from crescando.client.transactions.atomic.infallible import conjuncts
 from crescando.client.transactions.buffer.layout import (
     Name,
@@ -34,7 +35,6 @@ from crescando.client.transactions.buffer.layout import (
 )
 from crescando.client.transactions.buffer.lookups import Found
 from crescando.client.transactions.buffer.reads import ReadSet, check_shape, digest_of
-from crescando.client.transactions.commit.fences import fenced_rows, predicate_of
 from crescando.client.transactions.commit.passage import on_fork
 from crescando.client.transactions.sender import Sender
 from crescando.compute.expressions.row_hash import WORD, hash_each

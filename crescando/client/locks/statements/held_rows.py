@@ -15,6 +15,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.key_changes import Hashes, positions_in
 from crescando.client.locks.state import RowKeys
+from crescando.client.locks.statements.claims import Claim, RowClaim, ValueClaim, dense_range, read_forks
 from crescando.client.transactions.atomic.infallible import conjuncts
 from crescando.client.transactions.buffer.layout import (
     Predicate,
@@ -24,7 +25,6 @@ from crescando.client.transactions.buffer.layout import (
     conjunction,
     shifted,
 )
-from crescando.client.transactions.locks.claims import Claim, RowClaim, ValueClaim, dense_range, read_forks
 from crescando.client.transactions.sender import Sender
 from crescando.compute.columns.sort_keys import Mask
 from crescando.compute.expressions.constants import as_value

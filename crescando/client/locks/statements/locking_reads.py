@@ -8,12 +8,12 @@ from typing import Any
 from crescando.client.execution.local_rows import physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
+from crescando.client.locks.statements.table_locks import LockMode
 from crescando.client.transactions.buffer.layout import Name, Values, layout_of
 from crescando.client.transactions.buffer.locking_overlay import LockingOverlay
 from crescando.client.transactions.buffer.overlay import Overlay, are_same
 from crescando.client.transactions.buffer.reads import ReadSet
 from crescando.client.transactions.commit.certification import for_current_version
-from crescando.client.transactions.locks.table_locks import LockMode
 from crescando.client.transactions.workspace import Workspace
 from crescando.errors import ConflictError, LockNotAvailableError, RefusedError
 from crescando.roles.protocol.requests import Request, SchemaChanged
