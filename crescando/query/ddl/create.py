@@ -29,7 +29,7 @@ from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.ddl.placement import with_placement, with_stored_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun, verified
-from crescando.query.locks.query import plan_row_source
+from crescando.query.for_update.query import plan_row_source
 from crescando.query.writes.insert import InsertPlan
 from crescando.query.writes.subqueries import ROWS
 from crescando.schema import (

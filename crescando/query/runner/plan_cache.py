@@ -25,7 +25,7 @@ from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import PlannedFor, StatementRun, verified
 from crescando.query.explain import Explain
-from crescando.query.locks.query import LockingQuery
+from crescando.query.for_update.query import LockingQuery
 from crescando.query.runner.planner import is_cut, plan_statement
 from crescando.roles.protocol.requests import ReadInterruptedError
 from crescando.sql.bound import Bound, Source, parsed_from

@@ -10,7 +10,7 @@ from crescando.compute.functions import plugins
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.cut import plan_select
 from crescando.query.execute.plans import PlanContext, SqlPlan
-from crescando.query.locks.query import LockingQuery
+from crescando.query.for_update.query import LockingQuery
 from crescando.sql.tree import DEFINITIONS, WRITES
 from crescando.sql.writing_with import WRITING_WITH
 

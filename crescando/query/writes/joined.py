@@ -34,8 +34,8 @@ from crescando.expressions.values.columns import null_column, take
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder, indented
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.query import LockingClauses
-from crescando.query.locks.rows import rows_to_write
+from crescando.query.for_update.query import LockingClauses
+from crescando.query.for_update.rows import rows_to_write
 from crescando.query.logical.plan import Invocation, Query, Subquery, operands
 from crescando.query.logical.row_keys import keyed_change
 from crescando.query.logical.volatility import has_effect, uses_sequence

@@ -30,7 +30,7 @@ from crescando.expressions.values.columns import take
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.rows import rows_to_write
+from crescando.query.for_update.rows import rows_to_write
 from crescando.query.logical.building import selecting
 from crescando.query.logical.merge_into import MergeInto
 from crescando.query.logical.plan import Query, Subquery, operands

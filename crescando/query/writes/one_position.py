@@ -24,7 +24,7 @@ from crescando.query.execute.joins.plan import FALLBACK_ERRORS
 from crescando.query.execute.joins.query import UnshareableError
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.query import LockingQuery
+from crescando.query.for_update.query import LockingQuery
 from crescando.roles.protocol.requests import ReadOutcome, Request
 
 Plans = Sequence[SqlPlan]

@@ -12,8 +12,8 @@ from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.extras import has_duckdb
-from crescando.query.locks.correlated import is_correlated
-from crescando.query.locks.query import plan_row_source
+from crescando.query.for_update.correlated import is_correlated
+from crescando.query.for_update.query import plan_row_source
 from crescando.query.logical import plan
 from crescando.query.logical.building import evaluated_queries, standalone, used_tables
 from crescando.query.logical.determinism import is_deterministic

@@ -11,7 +11,7 @@ from test_postgres_locked_rows import connect, outcome
 from test_postgres_savepoint_cursors import SYNC, bind, execute
 
 from crescando.client.transactions import write_paths
-from crescando.query.locks import cursor
+from crescando.query.for_update import cursor
 from tests.scale import scaled
 
 TABLES = """

@@ -7,7 +7,7 @@ from crescando.client.locks import requester
 from crescando.client.locks.locker import Locker
 from crescando.client.transactions import write_paths
 from crescando.errors import LockNotAvailableError
-from crescando.query.locks.skipping import FEW_ROWS
+from crescando.query.for_update.skipping import FEW_ROWS
 from tests.scale import quick_cover
 
 N = 600

@@ -12,7 +12,7 @@ from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.shape import Column
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.stored import by_table, identities, result_of, taken
+from crescando.query.for_update.stored import by_table, identities, result_of, taken
 from crescando.query.logical.locks import Lock, LockedTable
 
 FEW_ROWS = 256

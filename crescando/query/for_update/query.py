@@ -28,7 +28,7 @@ from crescando.sql.tree import LockStrength
 
 if TYPE_CHECKING:
     from crescando.client.transactions.dispatcher import TransactionDispatcher
-    from crescando.query.locks.rows import LockInput
+    from crescando.query.for_update.rows import LockInput
 
 
 def plan_row_source(context: PlanContext, query: Query) -> SqlPlan:
@@ -68,7 +68,7 @@ class LockingClauses:
     def run_nested(self, run: StatementRun, params: Params, execute: Callable[[Query], Answer]) -> Answer:
         """Lock the rows of the subqueries, and pass the query on those rows to `execute`."""
         from crescando.client.transactions.dispatcher import TransactionDispatcher
-        from crescando.query.locks.correlated import CorrelatedLocks, is_correlated
+        from crescando.query.for_update.correlated import CorrelatedLocks, is_correlated
 
         context, transaction = self._context, run.dispatcher
         assert isinstance(transaction, TransactionDispatcher)
@@ -95,7 +95,7 @@ class LockingQuery(SqlPlan):
     """The lock of a query that `try_submit` may send."""
 
     def __init__(self, context: PlanContext, query: Query) -> None:
-        from crescando.query.locks.rows import LockInput
+        from crescando.query.for_update.rows import LockInput
 
         super().__init__(context)
         self._context, self.query = context, plan_part(context, query).uncut
@@ -133,7 +133,7 @@ class LockingQuery(SqlPlan):
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""
         from crescando.client.transactions.dispatcher import TransactionDispatcher
-        from crescando.query.locks.rows import LockedRows, LockInput
+        from crescando.query.for_update.rows import LockedRows, LockInput
 
         context, transaction = self._context, run.dispatcher
         if not isinstance(transaction, TransactionDispatcher):
@@ -186,8 +186,8 @@ class LockingQuery(SqlPlan):
     def _locked_rows(
         self, source: LockInput, run: StatementRun, transaction: TransactionDispatcher, values: ParamValues
     ) -> Answer:
-        from crescando.query.locks.cursor import Fetch
-        from crescando.query.locks.rows import LockedRows
+        from crescando.query.for_update.cursor import Fetch
+        from crescando.query.for_update.rows import LockedRows
 
         if (fetches := run.fetches) is not None and fetches.state is not None:
             return Fetch(self._whole_rows, run, values).run(fetches, None)
@@ -199,7 +199,7 @@ class LockingQuery(SqlPlan):
     @cached_property
     def _whole_rows(self) -> LockInput:
         """The input for a cursor, which must detect any change of a row."""
-        from crescando.query.locks.rows import LockInput
+        from crescando.query.for_update.rows import LockInput
 
         return LockInput(self._context, lock_of(self._locking, may_repeat=False))
 

@@ -26,9 +26,9 @@ from crescando.errors import StatementError
 from crescando.expressions.values.columns import concatenate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.rows import MOVES_MAX, LockInput, always_moving, lock_tables
-from crescando.query.locks.skipping import GROWTH, Skipping
-from crescando.query.locks.stored import by_table, existing, identities, taken, tuples
+from crescando.query.for_update.rows import MOVES_MAX, LockInput, always_moving, lock_tables
+from crescando.query.for_update.skipping import GROWTH, Skipping
+from crescando.query.for_update.stored import by_table, existing, identities, taken, tuples
 from crescando.query.logical.locks import LockedTable
 from crescando.schema import ColumnDef
 from crescando.sql.tree import LockStrength

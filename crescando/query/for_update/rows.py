@@ -27,8 +27,8 @@ from crescando.query.cut import plan_part
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.skipping import Skipping
-from crescando.query.locks.stored import by_table, existing, result_of, taken, tuples
+from crescando.query.for_update.skipping import Skipping
+from crescando.query.for_update.stored import by_table, existing, result_of, taken, tuples
 from crescando.query.logical import walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable

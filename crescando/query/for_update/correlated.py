@@ -21,7 +21,7 @@ from crescando.expressions.values.columns import concatenate, take
 from crescando.query.cut import plan_part
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import StatementRun
-from crescando.query.locks.rows import (
+from crescando.query.for_update.rows import (
     MOVES_MAX,
     PASSES_MAX,
     Row,
