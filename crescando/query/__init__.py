@@ -2,7 +2,7 @@
 
 `executor.Executor`, behind ``Session.sql``, runs translations with the parts in `runner`. A query passes four
 stages: `bind`, `rewrite`, `cut` and `execute`. They share the operators of `logical`, whose types come from
-`typer`. `writes` and `locks` build on queries, and `ddl` and `views` change the catalog. `describe`
+`typer`. `writes` and `for_update` build on queries, and `ddl` and `views` change the catalog. `describe`
 reports the types of results, and `usage` the objects that a statement uses.
 
 Avoid reference cycles in plans, because full garbage collections are rare. To add a clause:

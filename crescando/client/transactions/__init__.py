@@ -10,5 +10,5 @@ writes at one log position. See ``transactions.md`` and ``writes.md`` in ``docs/
 - `buffer` evaluates a write in the client, and `commit` sends it.
 - `merging` stages a change in storage, which a transaction applies to its `forks`.
 
-`locks` decides who waits, and `drafts` holds uncommitted DDL.
+`client.locks` decides who waits, and `drafts` holds uncommitted DDL.
 """

@@ -292,7 +292,7 @@ def record_selection(
 ) -> None:
     """Record in the merge the values of a primary-key column to which a query restricts the write.
 
-    This is needed only if the transaction must protect the selected rows; see `locks.selections`.
+    This is needed only if the transaction must protect the selected rows; see `statements.selections`.
     """
     if not merge.change.retains_selection or (found := key_values(rows, target)) is None:
         return

@@ -2,5 +2,6 @@
 
 ``docs/developers/internals/locks.md`` defines the terms.
 
-Reading order: table_locks, locking_reads, moves, advisory; for large writes, claims, implicit and load_locks.
+Reading order: table_locks, locking_reads, moves, advisory; for large writes, claims, implicit, fences and
+load_locks.
 """

@@ -1,7 +1,7 @@
 """The row locks of a write that is sent as one request, although its tables have locks.
 
 A transaction would lock and evaluate each row in the client. A write of many rows claims them instead, so
-that its cost depends on the locks of others, and not on its own size; see `locks.implicit`.
+that its cost depends on the locks of others, and not on its own size; see `statements.implicit`.
 """
 
 from collections.abc import Iterator, Sequence
