@@ -3,7 +3,7 @@
 - Living in an application's process: `clock`, `dates`, `threads`, `signals`, `logs`, `forks`, `children` and
   `cgroups`.
 - Values that cross the layers: `scopes` and `segment_format`.
-- Small tools: `paths`, `slices`, `text` and `timers`.
+- Small tools: `lazy`, `paths`, `slices`, `text` and `timers`.
 
 The store shares its process with an application, so all layers follow these rules:
 
