@@ -27,7 +27,7 @@ def register_another(frame, event, argument):
     return register_another
 
 sys.settrace(register_another)
-import crescando.compute.functions.built_in
+len(registry.FUNCTIONS)  # Imports all modules.
 print(next(numbers))
 """
 

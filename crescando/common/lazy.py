@@ -13,11 +13,15 @@ Each name is bound to a placeholder. Its first use imports the real object and b
 later uses cost nothing. Only a call, a read of an attribute and `isinstance` are such uses: a constant, a
 base class or an exception must be read as an attribute of its module. ``tests/common/test_lazy.py`` checks
 this for the whole package, and that both branches agree.
+
+`LazyTable` does the same for modules that register something under a name, such as the functions of SQL.
 """
 
 import sys
+from collections.abc import Iterator, Mapping, MutableMapping
 from importlib import import_module
 from itertools import accumulate
+from types import ModuleType
 from typing import Any
 
 
@@ -25,6 +29,13 @@ def lazy_import(namespace: dict[str, Any], module: str, *names: str) -> None:
     """Defer ``from module import names`` in the module whose globals are `namespace`."""
     for name in names:
         namespace[name] = Placeholder(namespace, module, name)
+
+
+def resolve_all(module: ModuleType) -> None:
+    """Carry out the lazy imports of a module."""
+    for each in list(vars(module).values()):
+        if type(each) is Placeholder:
+            each._resolve()
 
 
 class Placeholder:
@@ -35,7 +46,7 @@ class Placeholder:
     def __init__(self, namespace: dict[str, Any], module: str, name: str) -> None:
         self.__namespace, self.__module, self.__name = namespace, module, name
 
-    def __resolve(self) -> Any:
+    def _resolve(self) -> Any:
         # Packages come first: a thread that locked a module before its package could deadlock with another.
         for each in accumulate(self.__module.split("."), "{}.{}".format):
             import_module(each)
@@ -45,14 +56,65 @@ class Placeholder:
         return found
 
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
-        return self.__resolve()(*arguments, **options)
+        return self._resolve()(*arguments, **options)
 
     def __getattr__(self, attribute: str) -> Any:
-        return getattr(self.__resolve(), attribute)
+        return getattr(self._resolve(), attribute)
 
     def __instancecheck__(self, instance: object) -> bool:
         # A class has no instances before its module is imported.
-        return self.__module in sys.modules and isinstance(instance, self.__resolve())
+        return self.__module in sys.modules and isinstance(instance, self._resolve())
 
     def __repr__(self) -> str:
         return f"<lazy import of {self.__name} from {self.__module}>"
+
+
+class LazyTable[T](MutableMapping[str, T]):
+    """A table that the modules of a package fill when they are imported. Readers always find it complete.
+
+    Each of `indexes` maps a module to the keys that it may add, separated by white space. A key of several
+    words is listed by its first. Reading a key imports its modules, and iterating imports all.
+    """
+
+    def __init__(
+        self, package: str, *indexes: Mapping[str, str], entries: dict[str, T] | None = None
+    ) -> None:
+        self.entries = {} if entries is None else entries
+        """What the modules have added so far. They use it themselves, since reading it imports nothing."""
+        self._pending: dict[str, list[str]] = {}
+        for index in indexes:
+            for module, keys in index.items():
+                for key in keys.split():
+                    self._pending.setdefault(key, []).append(f"{package}.{module}")
+
+    def _load(self, key: str) -> None:
+        word = key.partition(" ")[0]
+        for module in self._pending.get(word, ()):
+            import_module(module)
+        self._pending.pop(word, None)  # Only now, in case an import is interrupted.
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        if self._pending and isinstance(key, str):
+            self._load(key)
+        return self.entries.get(key, default)
+
+    def __contains__(self, key: object) -> bool:
+        return self.get(key) is not None
+
+    def __getitem__(self, key: str) -> T:
+        self._load(key)
+        return self.entries[key]
+
+    def __setitem__(self, key: str, value: T) -> None:
+        self.entries[key] = value
+
+    def __delitem__(self, key: str) -> None:
+        del self.entries[key]
+
+    def __iter__(self) -> Iterator[str]:
+        for key in list(self._pending):
+            self._load(key)
+        return iter(list(self.entries))
+
+    def __len__(self) -> int:
+        return len(list(iter(self)))

@@ -10,7 +10,6 @@ import pytest
 import crescando
 from crescando.cluster import embedded
 from crescando.composition import kernel_demand
-from crescando.sql.postgres import rules
 
 OPEN = """
 import sys, crescando
@@ -52,29 +51,6 @@ for use in uses:
     threading.Thread(target=use, args=(store.subsession(),)).start()
 """
 
-FIRST_FAMILY = """
-import importlib, os, pkgutil, sys
-from crescando.compute import functions
-for name in {each.name for each in pkgutil.iter_modules(functions.__path__)} - {"built_in"}:
-    if os.fork() == 0:
-        importlib.import_module(f"{functions.__name__}.{name}")
-        assert "built_in" not in vars(functions), name
-        calls = sorted((key, *(x for x, _ in listed)) for key, listed in functions.OVERLOADS.items())
-        print(hash((frozenset(functions.FUNCTIONS), *calls)), flush=True)
-        os._exit(0)
-    os.wait()
-"""
-
-RULES = """
-import pkgutil, sys
-from crescando.sql.postgres import families, rules
-assert all(each.name in vars(families) for each in pkgutil.iter_modules(families.__path__))
-import crescando.query.postgres.executor
-tables = [each for each in vars(rules).values() if isinstance(each, rules.Rules)]
-owners = [{rule.__module__ for rule in listed} for table in tables for listed in table.values()]
-print(*(module.rpartition(".")[2] for each in owners if len(each) > 1 for module in each))
-"""
-
 
 def run(program, path):
     with crescando.open(path) as store:
@@ -106,7 +82,7 @@ def test_one_query_imports_no_other_feature(tmp_path):
         "compute.warming.linking",
         "cluster.nodes",
     )
-    features += ("compute.functions.built_in", "compute.functions.strings")
+    features += ("compute.functions.strings", "sql.postgres.families.json")
     assert "crescando.query.executor" in modules
     assert not modules & {*libraries, *(f"crescando.{each}" for each in features)}
 
@@ -115,16 +91,6 @@ def test_threads_can_be_the_first_to_use_features_at_once(tmp_path):
     run(FIRST_USES, tmp_path)
     with crescando.open(tmp_path) as store:
         assert (store.table("t").count(), store.tables(), store.views()) == (2, ("t", "u"), ("v",))
-
-
-def test_the_functions_do_not_depend_on_which_module_is_imported_first(tmp_path):
-    digests = run(FIRST_FAMILY, tmp_path).split()
-    assert len(digests) > 50
-    assert len(set(digests)) == 1
-
-
-def test_all_families_are_listed_and_competing_rules_have_a_precedence(tmp_path):
-    assert set(run(RULES, tmp_path).split()) == set(rules.PRECEDENCE)
 
 
 @pytest.mark.parametrize("is_busy", [False, True])

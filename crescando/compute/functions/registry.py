@@ -6,16 +6,21 @@ from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
-from inspect import isfunction
 from operator import itemgetter
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crescando.catalog.datatypes import STORED_AS
 from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
+from crescando.common.lazy import LazyTable
 from crescando.compute.functions.stored import exact_number
-from crescando.compute.statement.function_tables import FunctionTable, is_registered
+from crescando.compute.statement.function_tables import (
+    OPERATORS_BY_MODULE,
+    OTHER_NAMES_BY_MODULE,
+    PACKAGE,
+    OperatorTable,
+)
 from crescando.compute.statement.functions import (
-    NOT_FUNCTIONS,
     OPERATORS,
     AllowedOperator,
     Cause,
@@ -222,17 +227,17 @@ def widened(kind: DataType) -> DataType:
     return DataType.INT64 if kind.is_integer else kind
 
 
-FUNCTIONS: dict[str, Function] = FunctionTable({}, NOT_FUNCTIONS)
+FUNCTIONS = OperatorTable[Function]({})
 """By operator name."""
 
 GROWING: set[str] = set()
 """The operators with a `Function.size`. Like `FAMILY_OF`, it is complete for validated expressions."""
 
 FAMILY_OF: dict[str, str] = {}
-NAMES: dict[str, Function] = FunctionTable({})
+NAMES = LazyTable[Function](PACKAGE, OPERATORS_BY_MODULE, OTHER_NAMES_BY_MODULE)
 """By name in the store's SQL."""
 
-OVERLOADS: dict[str, list[tuple[Overload, Function]]] = FunctionTable({}, has_shared_keys=True)
+OVERLOADS = LazyTable[list[tuple[Overload, Function]]](PACKAGE, OPERATORS_BY_MODULE, OTHER_NAMES_BY_MODULE)
 """By name in PostgreSQL's dialect; sorted, so that the order of imports does not matter."""
 
 
@@ -241,14 +246,24 @@ def register(family: str, *functions: Function) -> None:
     for function in functions:
         op = function.operator
         names = (op,) if function.names is None else function.names
-        if is_registered(op, OPERATORS) or any(is_registered(name, NAMES) for name in names):
+        earlier = FUNCTIONS.entries.get(op)
+        is_in_use = op in OPERATORS.entries or any(name in NAMES.entries for name in names)
+        if is_in_use and not (earlier and _is_repeated(earlier, function)):
             raise ValueError(f"function {op!r} has a name that is already in use; choose another")
         if function.size is not None:
             GROWING.add(op)
         allow(family, function)
         NAMES.update(dict.fromkeys(names, function))
         for each in _overloads(function):
-            insort(OVERLOADS.setdefault(each.name, []), (each, function), key=itemgetter(0))
+            listed = OVERLOADS.entries.setdefault(each.name, [])
+            for stale in [x for x in listed if x[1] is earlier]:
+                listed.remove(stale)
+            insort(listed, (each, function), key=itemgetter(0))
+
+
+def _is_repeated(earlier: Function, function: Function) -> bool:
+    """Return whether a module defines a function again, because its first import was interrupted."""
+    return earlier.scalar is not function.scalar and earlier.signatures == function.signatures
 
 
 def allow(family: str, function: Function) -> None:
@@ -276,7 +291,7 @@ def define[F: Callable[..., Any]](
     signatures = [Signature(tuple(stored[x] for x in y.arguments), stored[y.result]) for y in overloads]
 
     def add(body: F) -> F:
-        description = (body.__doc__ or "").partition("\n")[0] if isfunction(body) else ""
+        description = (body.__doc__ or "").partition("\n")[0] if isinstance(body, FunctionType) else ""
         register(
             family, Function(operator, "", description, signatures, body, overloads=overloads, **options)
         )
@@ -286,7 +301,7 @@ def define[F: Callable[..., Any]](
 
 
 def _overloads(function: Function) -> Iterator[Overload]:
-    yield from function.overloads
+    yield from (each for each in function.overloads if each.name != "_")
     for name in function.postgres:
         for each in function.signatures:
             *arguments, result = (x.descriptor.postgres[0].name for x in (*each.arguments, each.result))

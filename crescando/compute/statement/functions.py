@@ -13,7 +13,7 @@ from typing import NamedTuple
 from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
 from crescando.catalog.datatypes.registry import PRECISION_MAX
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
-from crescando.compute.statement.function_tables import FunctionTable
+from crescando.compute.statement.function_tables import OperatorTable
 from crescando.compute.statement.plugin_failures import PLUGIN_CODES as PLUGIN_CODES
 from crescando.compute.statement.plugin_failures import message_of
 from crescando.errors import PluginError, PostgresError, TypeMismatchError
@@ -428,9 +428,7 @@ LOOKUP = "lookup"
 NULLs in either list are skipped. Like ``cast``, it is not in `OPERATORS`; `validate` checks its types.
 """
 
-NOT_FUNCTIONS = frozenset({*_OPERATORS, *AGGREGATES, CAST, LOOKUP})
-
-OPERATORS: dict[str, AllowedOperator] = FunctionTable(_OPERATORS, NOT_FUNCTIONS)
+OPERATORS = OperatorTable[AllowedOperator](_OPERATORS)
 """The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
 

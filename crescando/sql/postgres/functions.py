@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from crescando.compute.functions import OVERLOADS
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.postgres import (
-    families,  # noqa: F401
     meanings,
     numerics,
     operators,
@@ -60,8 +59,8 @@ def _joined(*parts: Node) -> Node:
 
 def is_known(name: str) -> bool:
     """Return whether a function is supported."""
-    # `OVERLOADS` comes last, since a lookup in it imports all scalar functions.
-    return any(name in names for names in (rules.CALLS, _PLAIN, _SPECIAL, _ALIASES, _AGGREGATES, OVERLOADS))
+    # The last two tables import the modules that have the name.
+    return any(name in names for names in (_PLAIN, _SPECIAL, _ALIASES, _AGGREGATES, rules.CALLS, OVERLOADS))
 
 
 def is_aggregate(name: str) -> bool:

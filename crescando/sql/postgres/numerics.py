@@ -4,7 +4,6 @@ A result whose rows share one scale is a `NUMERIC`, which the store computes in 
 operands require. Any other is a `VARDECIMAL`.
 """
 
-from crescando.compute.functions import wide_decimals  # noqa: F401 - a sum then imports no other family
 from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import INT2, INT4, INT8, NUMERIC, VARDECIMAL, Type

@@ -351,7 +351,7 @@ class SourceCalls(ScalarBinder, ABC):
         """Return whether one of some parsed nodes may call a function that returns a set."""
         names = {each.this for each in nodes if each.key == "function"}
         overloads = (x for each in self.mirrors for name in names for x in functions_of(each).get(name, ()))
-        return not names.isdisjoint(rules.SETS) or any(each.returns_set for each in overloads)
+        return any(x in rules.SETS for x in names) or any(each.returns_set for each in overloads)
 
     def _meaning(self, output: Value, type_name: str) -> Meaning | None:
         """Return the meaning of a result, in which the collations of the body do not appear."""

@@ -2,21 +2,3 @@
 
 Entry point: `crescando.sql.postgres.rules`.
 """
-
-from crescando.sql.postgres.families import (  # noqa: F401
-    array_order,
-    arrays,
-    bits,
-    collations,
-    datetimes,
-    draws,
-    enums,
-    intervals,
-    json,
-    mathematics,
-    networks,
-    sql_json,
-    strings,
-    time_casts,
-    validity,
-)

@@ -39,9 +39,6 @@ def _sort(_name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | 
     return invoked("array_permuted", array, order, result=array.type.base)
 
 
-rules.DRAWS.update(("array_shuffle", "array_sample"))
-
-
 @rules.CALLS.on("array_shuffle", "array_sample")
 def _sample(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
     if not (found := _arguments(arguments, INT4) if name == "array_sample" else _arguments(arguments)):

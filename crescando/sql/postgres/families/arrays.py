@@ -141,7 +141,7 @@ def _fill(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     return invoked(name, element, count, lower, result=element.type.array)
 
 
-rules.AGGREGATES.add("array_agg")
+rules.AGGREGATES["array_agg"] = True
 
 
 @rules.CALLS.on("array_agg")

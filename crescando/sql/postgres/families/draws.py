@@ -11,7 +11,6 @@ from crescando.sql.tree import Node, binary, function, literal
 
 _UUID = Type("uuid")
 
-rules.DRAWS.update(("random", "random_normal", "gen_random_uuid", "uuid_generate_v4", "uuidv4", "uuidv7"))
 rules.PARAMETERS.update(
     random=dict.fromkeys(("min", "max")),
     random_normal={"mean": Node("number", -1, "0"), "stddev": Node("number", -1, "1")},

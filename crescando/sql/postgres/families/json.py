@@ -331,7 +331,7 @@ def _build_object(name: str, arguments: Sequence[Value], _call: rules.Call) -> V
 
 # Aggregates and sets
 
-rules.AGGREGATES.update(_both("agg", "object_agg"))
+rules.AGGREGATES.update(dict.fromkeys(_both("agg", "object_agg"), True))
 
 
 def _collected(value: Value, call: rules.Call) -> Value:

@@ -26,7 +26,7 @@ _AGGREGATES = [
     *_names(["json", "jsonb"], ["_agg_strict"]),
     *_names(["json", "jsonb"], ["_object_agg"], ["_strict", "_unique", "_unique_strict"]),
 ]
-rules.AGGREGATES.update(_AGGREGATES)
+rules.AGGREGATES.update(dict.fromkeys(_AGGREGATES, True))
 
 
 def _built(name: str, *arguments: Value, call: rules.Call = plain_call) -> Value:
