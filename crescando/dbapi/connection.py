@@ -22,7 +22,7 @@ from crescando.dbapi.streamed_rows import StreamedRows
 from crescando.engine import paging
 from crescando.expressions.binder.template import Params
 from crescando.query.postgres.executor import command_of
-from crescando.query.runner.execution import UnbatchableError
+from crescando.query.runner.blocking import UnbatchableError
 from crescando.schema import DataType
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan

@@ -8,6 +8,13 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
 
 
+def copied(params: Any) -> Params:
+    """Copy parameters, since a worker or a second attempt reads them after the call has returned."""
+    if params is None or type(params) in (tuple, list):
+        return tuple(params or ())
+    return dict(params) if type(params) is dict else by_key(params)
+
+
 def detached(params: Any) -> Params:
     """Copy parameters together with their mutable values, such as the list of an IN."""
     if params is None:

@@ -29,6 +29,7 @@ from crescando.query.ddl.elements import with_column, with_constraints
 from crescando.query.ddl.placement import with_placement, with_stored_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.execute.running import StatementRun, verified
+from crescando.query.execute.steps import stream
 from crescando.query.for_update.query import plan_row_source
 from crescando.query.writes.insert import InsertPlan
 from crescando.query.writes.subqueries import ROWS
@@ -62,7 +63,7 @@ def create_table(run: StatementRun, context: PlanContext, params: ParamValues) -
         _create(run, context, name, None)
         return
     query = plan_row_source(context, bind(context.parsed, context.catalog, node.expression))
-    with query.stream(run, params) as rows:
+    with stream(query, run, params) as rows:
         _create(run, context, name, rows)
 
 

@@ -92,7 +92,7 @@ class Definition(SqlPlan):
         self._context, self._key = context, context.parsed.tree.key
         self.is_write = self._key in _CHANGES or self._key == "create table"
 
-    def try_submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle | None:
+    def start(self, dispatcher: Dispatcher, params: Params, needs_handle: bool) -> StatementHandle | None:
         """Complete a statement that needs no worker. The translation has checked its names."""
         if self._key == "create index":
             if params or not indexes.try_create_index(dispatcher, self.parsed.tree):

@@ -5,10 +5,9 @@ the session may have overtaken them, so this serves only blocking calls and sess
 a time. The log's path also reports all errors, except for a lack of memory.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-from crescando.client.data.answer import Answer
 from crescando.client.execution.direct import DirectScan
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, _Handle
@@ -45,6 +44,10 @@ def wait_for(run: StatementRun, scan: DirectScan) -> Sequence[ReadOutcome] | Non
         observed.append(scan)
     if not scan._is_done and not block(run.track(scan), run.left_s):
         raise run.expired()
+    return _result_of(scan)
+
+
+def _result_of(scan: DirectScan) -> Sequence[ReadOutcome] | None:
     if scan.is_cancelled:
         raise ReadCancelledError(_CANCELLED)
     outcomes: Sequence[ReadOutcome] | None = scan._value
@@ -53,50 +56,30 @@ def wait_for(run: StatementRun, scan: DirectScan) -> Sequence[ReadOutcome] | Non
     return outcomes
 
 
-class DirectHandle(_Handle[Answer]):
-    """A query that waits for its scan. `resume` turns the scan's result into an answer or a handle."""
+class ScanHandle(_Handle[Sequence[ReadOutcome] | None]):
+    """Like `wait_for`, for a caller that must not block."""
 
-    __slots__ = ("_dispatcher", "_is_cancelled", "_next", "_resume", "_scan")
+    __slots__ = ("_dispatcher", "_scan")
 
-    def __init__(
-        self, dispatcher: Dispatcher, scan: DirectScan, resume: Callable[[Sequence[ReadOutcome] | None], Any]
-    ) -> None:
-        self._dispatcher, self._scan, self._resume = dispatcher, scan, resume
-        self._next: Any = None
-        self._is_cancelled = False
+    def __init__(self, dispatcher: Dispatcher, scan: DirectScan) -> None:
+        self._dispatcher, self._scan = dispatcher, scan
 
     def cancel(self) -> None:
-        """Cancel the query, unless it has completed."""
-        self._is_cancelled = True
+        """Cancel the scan, unless it has completed."""
         self._scan.cancel()
-        if isinstance(self._next, _Handle):
-            self._next.cancel()  # type: ignore[attr-defined]
 
     def _abandon(self) -> None:
-        self.cancel()
+        self._scan.cancel()
 
     def done(self) -> bool:
-        """Return whether the scan is done; a query that it leaves to the log starts only during a wait."""
-        return self._next.done() if isinstance(self._next, _Handle) else self._scan.done()
+        return self._scan.done()
 
     def _first_attempt(self) -> Promise[Any]:
         return self._scan
 
     def _peek(self) -> Any:
-        if self._next is None:
-            if self._is_cancelled and self._scan._value is None:
-                raise ReadCancelledError(_CANCELLED)
-            if self._scan._value is None:
-                self._scan.check_size()
-            self._next = self._resume(self._scan._value)
-            if self._is_cancelled:
-                self.cancel()
-        return self._next if type(self._next) is Answer else PENDING
+        return _result_of(self._scan) if self._scan._is_done else PENDING
 
-    def _steps(self) -> Steps[Answer]:
+    def _steps(self) -> Steps[Sequence[ReadOutcome] | None]:
         yield self._scan
-        answer: Answer = self._peek()
-        return (yield from self._next._steps()) if answer is PENDING else answer
-
-    def _name(self) -> str:
-        return "the statement"
+        return _result_of(self._scan)

@@ -1,4 +1,4 @@
-"""Base classes of SQL plans. A plan is a statement resolved for one catalog; `executor` runs it."""
+"""Base classes of SQL plans. A plan is a statement resolved for one catalog; `steps` describes its use."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.prepared import shared_plan
 from crescando.compute.functions import plugins
-from crescando.compute.statement.row_errors import LargeResultError
 from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError, TableChangedError, counted
 from crescando.expressions.binder.normalize import Uncacheable
@@ -72,7 +71,7 @@ class SqlPlan:
     Attributes
     ----------
     is_immediate : bool
-        Whether `submit` is available: the statement needs no result before it can be sent.
+        Whether the statement needs no result before it can be sent, so that `start` usually succeeds.
     is_write : bool
         Whether it changes rows or tables.
     needs_duckdb : bool
@@ -112,62 +111,34 @@ class SqlPlan:
         self.catalog = context.catalog
         self.keys, self.functions = context.parsed.keys, plugins.definitions()
 
-    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
-        """Send the statement without blocking and return its handle."""
-        raise NotImplementedError
+    def start(self, dispatcher: Dispatcher, params: Any, needs_handle: bool) -> Any:
+        """Send the statement without blocking and return its handle, or return None if it needs `run`.
 
-    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
-        """Like `submit`, but all-or-nothing. Send nothing and return None if that needs a worker."""
-        return self.submit(dispatcher, params)
+        Unless the caller `needs_handle`, a statement that completes at once may return its result.
+        """
+        return None
 
-    def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
-        """Like `submit` for a plan that is not immediate; return None if this execution needs a worker."""
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Execute the statement and return its result. A plan that is not immediate must override this."""
+        run.check(is_change=self.is_write)
+        return run.track(self.start(run.dispatcher, params, True)).result(run.left_s)
+
+    def open_stream(self, run: StatementRun, params: Any) -> AnswerStream | None:
+        """Read the result from a snapshot in pages, or return None if this execution needs `run`."""
+        return None
+
+    def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
+        """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""
         return None
 
     def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
         """Return the result of a query if `Dispatcher.read_now` finds it. This never sends anything."""
         return None
 
-    def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
-        """Return the statement's result or its handle, without blocking; None if it needs a worker."""
-        if not self.is_immediate:
-            return self.try_submit(dispatcher, params)
-        return (self.submit_atomic if dispatcher.atomic_statements else self.submit)(dispatcher, params)
-
-    def run(self, run: StatementRun, params: Any) -> Any:
-        """Execute the statement and return its result."""
-        run.check(is_change=self.is_write)
-        return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
-
-    def stream(self, run: StatementRun, params: Any) -> AnswerStream:
-        """Execute a query and return the pages of its result, which the statement itself consumes."""
-        from crescando.client.execution.answer_stream import AnswerStream
-
-        run.may_stream = False
-        try:
-            return AnswerStream.of((self.capped or self).run(run, params))
-        except LargeResultError:
-            pass
-        return self.stream_large(run, params)
-
-    def stream_large(self, run: StatementRun, params: Any) -> AnswerStream:
-        """Like `stream`, for a result that is known to exceed a page."""
-        from crescando.client.execution.answer_stream import AnswerStream
-
-        return self.open_stream(run, params) or AnswerStream.of(self.run(run, params))
-
-    def open_stream(self, run: StatementRun, params: Any) -> AnswerStream | None:
-        """Read the result from a snapshot in pages, or return None if this execution needs `run`."""
-        return None
-
     def _capped_twin(self) -> Self:
         twin = copy.copy(self)
         twin.is_capped = True
         return twin
-
-    def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
-        """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""
-        return None
 
     @property
     def uncut(self) -> SqlPlan:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec import structs
@@ -19,7 +19,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution import timings
 from crescando.client.execution.clauses import RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.handles import ReadHandle, StepsHandle
+from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import perf_counter
@@ -235,35 +235,22 @@ class TableQuery(RequestPlan):
         request, finish = self.bind(params)
         return DirectReads(((request.shape, request.parameters),), (finish,))
 
-    def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
-        request, finish = self.bind(params)
-        flight: Any = dispatcher.send_one(request, self, params)
-        self.was_direct = self._finish is not None and flight.peek() is not None
-        return dispatcher.track(QueryHandle(self._home, finish, flight))
-
     def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
         outcome = self._binding.read_now(session, params)
         return None if outcome is None or self._finish is None else self._finish(outcome)
 
-    def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Answer | ReadHandle[Answer]:
-        # Only the home of a session that runs one statement at a time has a party.
-        may_look_up = self.was_direct and dispatcher.party is not None and type(params) is tuple
-        if (
-            may_look_up
-            and (answer := self.answer_now(dispatcher, cast("tuple[Any, ...]", params))) is not None
-        ):
-            return answer
+    def start(self, dispatcher: Dispatcher, params: Params, needs_handle: bool) -> Answer | QueryHandle:
         request, finish = self.bind(params)
         flight: Any = dispatcher.send_one(request, self, params)
         outcome = flight.peek()
         self.was_direct = outcome is not None and self._finish is not None
-        return (
-            dispatcher.track(QueryHandle(self._home, finish, flight)) if outcome is None else finish(outcome)
-        )
+        if outcome is None or needs_handle:
+            return dispatcher.track(QueryHandle(self._home, finish, flight))
+        return finish(outcome)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         run.check(is_change=False)
-        started = self.run_or_submit(run.dispatcher, params)
+        started = self.start(run.dispatcher, params, needs_handle=False)
         return started if isinstance(started, Answer) else run.track(started).result(run.left_s)
 
     def explain(self, run: StatementRun, params: Params | ParamValues) -> list[str]:
@@ -331,7 +318,7 @@ class _ConstantQuery(SqlPlan):
         self._where = None if select.is_grouped and not select.group_by else select.where
         self._aggregates = [_of_one_row(each, where) for each in self._groups.aggregates.values()]
 
-    def submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle:
+    def start(self, dispatcher: Dispatcher, params: Params, needs_handle: bool) -> StatementHandle:
         dispatcher.check_usable()
         values, done = self.values(params), Future[Any]()
         row = RowEvaluator([""], ONE_ROW, "SELECT", values).where(self._where)

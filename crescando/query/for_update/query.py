@@ -92,7 +92,7 @@ class LockingQuery(SqlPlan):
 
     _source: LockInput | None = None
     _strength: LockStrength | None = None
-    """The lock of a query that `try_submit` may send."""
+    """The lock of a query that `start` may send."""
 
     def __init__(self, context: PlanContext, query: Query) -> None:
         from crescando.query.for_update.rows import LockInput
@@ -111,8 +111,8 @@ class LockingQuery(SqlPlan):
         if not clause.wait and (limit is None or limit.offset is None):
             self._strength = clause.strength
 
-    def try_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
-        """See `SqlPlan.try_submit`. A query of one row by key is a single statement of the transaction."""
+    def start(self, dispatcher: Dispatcher, params: Params, needs_handle: bool) -> Any:
+        """See `SqlPlan.start`. A query of one row by key is a single statement of the transaction."""
         from crescando.client.transactions.dispatcher import TransactionDispatcher
 
         if not (
@@ -122,13 +122,11 @@ class LockingQuery(SqlPlan):
         ):
             return None
         request, finish = self.query.bind(params)
-        flight = dispatcher.read_locked(request, self._strength)
-        return flight and ReadHandle(dispatcher.home, finish, flight)  # type: ignore[arg-type]
-
-    def run_or_submit(self, dispatcher: Dispatcher, params: Params) -> Any:
-        """See `SqlPlan.run_or_submit`."""
-        handle = self.try_submit(dispatcher, params)
-        return handle if handle is None or (answer := handle._peek()) is PENDING else answer
+        flight: Any = dispatcher.read_locked(request, self._strength)
+        if flight is None:
+            return None
+        handle = ReadHandle(dispatcher.home, finish, flight)
+        return handle if needs_handle or (answer := handle._peek()) is PENDING else answer
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""
@@ -148,7 +146,7 @@ class LockingQuery(SqlPlan):
         if not self._clauses.can_lock(transaction):
             with transaction.writing():
                 return self.query.run(run, params)
-        if run.fetches is None and (handle := self.try_submit(transaction, params)) is not None:
+        if run.fetches is None and (handle := self.start(transaction, params, needs_handle=True)) is not None:
             return run.track(handle).result(run.left_s)
         values = self.values(params)
 

@@ -20,6 +20,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog
 from crescando.client.execution.handles import WriteHandle, _Handle
 from crescando.client.execution.outages import confirming
+from crescando.client.execution.params import copied
 from crescando.client.futures.waiting import DefaultTimeout
 from crescando.client.locks.deadlocks import for_caller
 from crescando.common.signals import refuse_blocking
@@ -53,8 +54,9 @@ from crescando.query.postgres.timeouts import (
     TimedHandle,
     timeout_of,
 )
-from crescando.query.runner.execution import UnbatchableError, refuse_non_query
+from crescando.query.runner.blocking import UnbatchableError, refuse_non_query
 from crescando.query.runner.plan_cache import CACHED_LENGTH_MAX
+from crescando.query.runner.submitting import Submission
 from crescando.query.visible_schemas import VisibleSchemas
 from crescando.schema import TableSchema
 from crescando.sql.bound import Source, parsed_from
@@ -172,7 +174,7 @@ class PostgresExecutor:
     """Executes the SQL of a session, a transaction or a pinned snapshot."""
 
     def __init__(self, executor: Executor) -> None:
-        self._executor, self._plans = executor, executor.plans
+        self._executor, self._plans, self._submitter = executor, executor.plans, executor.submitter
         self._queue, self._control = executor.queue, executor.control
         dispatcher = self._control.dispatcher
         self._home, self._lock_use = dispatcher.home, dispatcher.root.lock_use
@@ -296,12 +298,12 @@ class PostgresExecutor:
             if planned_for is None and (known := self._repeated(text, parameters)) is not None:
                 try:
                     if known.takes_values and not known.plan.reads_clock:
-                        clock, started = known.clock, known.submit(dispatcher, parameters)
+                        clock, started = known.clock, known.start(dispatcher, parameters)
                     elif (answer := known.answer_now(dispatcher, parameters)) is not None:
                         return Answered(dispatcher, answer)
                     else:
                         clock = known.clock.started()
-                        started = clock.run(known.submit, dispatcher, parameters)
+                        started = clock.run(known.start, dispatcher, parameters)
                 except StatementError:
                     started = None  # The long way checks the catalog, and quotes the statement.
                 if started is not None:
@@ -331,7 +333,7 @@ class PostgresExecutor:
         """Return the plan of a statement's latest execution, if that holds and nothing must run before."""
         dispatcher = self._control.dispatcher
         known: Repeated | None = self._plans.cached(key_of(text, parameters))
-        if known is None or dispatcher is not self._home or not self._queue.is_idle:
+        if known is None or dispatcher is not self._home or self._queue.queued:
             return None
         is_current = known.catalog is dispatcher.catalog()
         return known if is_current and known.clock is self._translations.clocks.of(dispatcher) else None
@@ -351,41 +353,36 @@ class PostgresExecutor:
 
     def _submit(self, statement: Submitted) -> Any:
         dispatcher = statement.dispatcher
-        if dispatcher.home is not dispatcher:
-            started = self._start_in_transaction(statement) if dispatcher.is_transaction else None
-            return self._enqueue(statement) if started is None else started
-        if self._queue.is_idle and len(statement.text) <= CACHED_LENGTH_MAX:
-            try:
-                translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
-                if (started := self._start_at_once(translated, source, values)) is not None:
-                    self._remember(statement.text, statement.parameters, translated, catalog)
-                    return self._follow(statement, translated, started)
-            except StatementError:
-                pass  # Only a worker can wait for the current catalog, which decides whether an error stands.
+        is_home = dispatcher.home is dispatcher
+        if (is_home or dispatcher.is_transaction) and (started := self._start_at_once(statement)) is not None:
+            return started
+        if not is_home:
+            return self._enqueue(statement)
         start = partial(self._start, statement)
         return self._queue.defer(
             dispatcher, lambda run: self._translating(run, statement.text, partial(start, run))
         )
 
-    def _start_at_once(self, translated: Translated, source: Source, values: Any) -> Any:
+    def _start_at_once(self, statement: Submitted) -> Any:
         """Start a statement without the worker and return its handle, or None if it needs that."""
-        started = self._executor.submit(source, values, translated.used, or_enqueue=False, may_skip_log=True)
-        return Answered(self._home, started) if type(started) is Answer else started
-
-    def _start_in_transaction(self, statement: Submitted) -> TransactionStatement | None:
-        """Start a statement and return its handle, or None if it needs the worker."""
         dispatcher = statement.dispatcher
-        if not self._queue.is_idle or len(statement.text) > CACHED_LENGTH_MAX:
+        if self._queue.queued or len(statement.text) > CACHED_LENGTH_MAX:
             return None
         try:
-            translated, source, values = self._bind(statement, dispatcher.catalog())
-            if translated.needs_refresh or translated.calls_source:
+            translated, source, values = self._bind(statement, catalog := dispatcher.catalog())
+            if dispatcher.is_transaction and (translated.needs_refresh or translated.calls_source):
                 return None
-            started = self._start_at_once(translated, source, values)
+            submission = Submission(dispatcher, source, copied(values), translated.used, may_skip_log=True)
+            started = self._submitter.start(submission)
         except StatementError:
-            return None  # As in `_submit`.
+            return None  # Only a worker can wait for the current catalog, which decides whether it stands.
         if started is None:
             return None
+        if type(started) is Answer:
+            started = Answered(self._home, started)
+        if not dispatcher.is_transaction:
+            self._remember(statement.text, statement.parameters, translated, catalog)
+            return self._follow(statement, translated, started)
         complete = partial(self._complete, statement)
         handle = TransactionStatement.of(self._queue, statement, translated, started, complete)
         self._latest = weakref.ref(handle)
@@ -410,7 +407,10 @@ class PostgresExecutor:
     def _start(self, statement: Submitted, run: StatementRun, catalog: Catalog) -> Any:
         translated, source, values = self._bind(statement, catalog)
         run.planned_for, run.text = translated.used, statement.text
-        return run.track(self._follow(statement, translated, self._executor.start(run, source, values)))
+        started = self._submitter.start_queued(
+            run, Submission(run.dispatcher, source, copied(values), translated.used)
+        )
+        return run.track(self._follow(statement, translated, started))
 
     def _follow(self, statement: Submitted, translated: Translated, started: Any) -> Any:
         """Return the result or the handle of a statement."""

@@ -57,10 +57,10 @@ class Repeated(Struct):
             found = clock.run(self.plan.answer_now, session, clock.run(self._values_for, parameters))
         return None if found is None else presented(found, self.translated)
 
-    def submit(self, session: Dispatcher, parameters: Parameters) -> Any:
-        """Like `SqlPlan.submit` or `submit_atomic`, as the session is set, under the statement's clock."""
+    def start(self, session: Dispatcher, parameters: Parameters) -> Any:
+        """Return the handle from `SqlPlan.start`, or None. The caller sets the statement's clock."""
         values = parameters.values if self.takes_values else self._values_for(parameters)
-        return (self.plan.submit_atomic if session.atomic_statements else self.plan.submit)(session, values)
+        return self.plan.start(session, values, needs_handle=True)
 
     def _values_for(self, parameters: Parameters) -> tuple[Any, ...]:
         return tuple(self.translated.bind(parameters.read_as(self.translated.parameter_oids)))

@@ -78,22 +78,13 @@ class LiftedPlan(SqlPlan):
         except StatementError:  # The capped attempt has run as written too.
             return self.as_written(run.dispatcher).open_stream(run, params)
 
-    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+    def start(self, dispatcher: Dispatcher, params: Any, needs_handle: bool) -> Any:
         if not params:
             with suppress(StatementError):  # The error must quote the user's statement and constants.
-                return self.shared.submit(dispatcher, self.literals)
-        return self.as_written(dispatcher).submit(dispatcher, params)
-
-    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
-        if not params:
-            with suppress(StatementError):
-                return self.shared.submit_atomic(dispatcher, self.literals)
-        return self.as_written(dispatcher).submit_atomic(dispatcher, params)
-
-    def try_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
-        with suppress(StatementError):
-            return None if params else self.shared.try_submit(dispatcher, self.literals)
-        return None
+                return self.shared.start(dispatcher, self.literals, needs_handle)
+        if not self.is_immediate:
+            return None
+        return self.as_written(dispatcher).start(dispatcher, params, needs_handle)
 
     def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
         return None if params else self.shared.direct_reads(dispatcher, self.literals)

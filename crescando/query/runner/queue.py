@@ -73,11 +73,6 @@ class StatementQueue:
         """Whether the calling thread is the queue's worker."""
         return self._worker.is_current
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether no statement is queued for the worker."""
-        return not self.queued
-
     def defer(
         self,
         dispatcher: Dispatcher,

@@ -7,7 +7,6 @@ from typing import Any, Self
 import msgspec
 
 from crescando.client.data.answer import Answer
-from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
@@ -190,65 +189,52 @@ class WritePlan(RequestPlan):
 
     def send(self, run: StatementRun, params: Any) -> Any:
         """Write, and wait for the result. `params` includes the results of any subqueries."""
-        is_atomic = run.is_atomic or (self.schema.is_constrained and run.dispatcher.home is run.dispatcher)
-        if is_atomic:
-            return self._run_atomic(run, params)
-        if run.dispatcher.home is not run.dispatcher:
-            if not self._computed:
-                return super().run(run, params)
-            with undone_on_failure(run.dispatcher):
-                return self._attempt(run, self._execution(params), run.dispatcher)
-        return unguarded(super().run, run, params)  # Once it is sent, only the store can report a failure.
+        is_alone = run.dispatcher.home is run.dispatcher
+        if run.is_atomic or (is_alone and self.schema.is_constrained):
+            return self._send_atomic(run, params)
+        if is_alone:  # Once it is sent, only the store can report a failure.
+            return unguarded(self._send_plain, run, params)
+        if not self._computed:
+            return self._send_plain(run, params)
+        with undone_on_failure(run.dispatcher):
+            return self._attempt(run, self._execution(params), run.dispatcher)
 
-    def submit(self, dispatcher: Dispatcher, params: Any) -> WriteHandle:
-        """Send the write."""
-        params, request, compute = self._execution(params)
-        return self._handle(dispatcher, request, dispatcher.send_one(request, self, params), compute)
+    def _send_plain(self, run: StatementRun, params: Any) -> Any:
+        run.check()
+        return run.track(self._submit(run.dispatcher, params, is_atomic=False)).result(run.left_s)
 
-    def run_or_submit(self, dispatcher: Dispatcher, params: Any) -> Any:
-        """See `SqlPlan.run_or_submit`. A write in a transaction usually completes at once."""
-        if dispatcher.atomic_statements or self._computed or self.order or not self.is_immediate:
-            return super().run_or_submit(dispatcher, params)
-        request = self.request(params)
-        flight = dispatcher.send_one(request, self, params)
-        if (outcome := flight.peek()) is not None:
-            result = summarise(self.schema, (outcome,), request.shape.returning)
-            if not result.rejected:
-                return result
-        return self._handle(dispatcher, request, flight, None)
+    def _send_atomic(self, run: StatementRun, params: Any) -> Any:
+        run.check()
+        if (handle := self._submit(run.dispatcher, params, is_atomic=True)) is None:
+            return self.run_in_transaction(run, params)
+        return unguarded(run.track(handle).result, run.left_s)
 
-    def _handle(
-        self,
-        dispatcher: Dispatcher,
-        request: Request,
-        flight: OperationFuture,
-        compute: Callable[[Answer], Answer] | None,
-    ) -> WriteHandle:
-        if compute is None and not self.skips_duplicates:
-            return dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
-        flights = (SkippingFlight(flight, self.skips_duplicates),)
-        return dispatcher.track(
-            ComputedHandle(self._home, self.schema, request.shape.returning, flights, compute)
-        )
+    def start(self, dispatcher: Dispatcher, params: Any, needs_handle: bool) -> Any:
+        """See `SqlPlan.start`. A write in a transaction usually completes at once."""
+        if not self.is_immediate:
+            return None
+        return self._submit(dispatcher, params, dispatcher.atomic_statements, needs_handle)
 
-    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> WriteHandle | None:
-        """See `SqlPlan.submit_atomic`."""
-        if self._computed and self._has_fallible_outputs(params):
+    def _submit(
+        self, dispatcher: Dispatcher, params: Any, is_atomic: bool, needs_handle: bool = True
+    ) -> WriteHandle | WriteResult | None:
+        """Send the request, or return None if only a transaction can make the write atomic."""
+        if is_atomic and self._computed and self._has_fallible_outputs(params):
             return None
         params, request, compute = self._execution(params)
-        request = msgspec.structs.replace(request, is_atomic=True)
-        flight = dispatcher.send_one(request, self, params)
-        if not (self.skips_duplicates or compute):
-            return WriteHandle(self._home, self.schema, request.shape.returning, (flight,))
-        flight = SkippingFlight(flight, self.skips_duplicates)
-        return ComputedHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
-
-    def _run_atomic(self, run: StatementRun, params: Any) -> WriteResult:
-        run.check()
-        if (handle := self.submit_atomic(run.dispatcher, params)) is not None:
-            run.track(handle)
-            return unguarded(handle.result, run.left_s)
-        return self.run_in_transaction(run, params)
+        if is_atomic:
+            request = msgspec.structs.replace(request, is_atomic=True)
+        flight, returning = dispatcher.send_one(request, self, params), request.shape.returning
+        if not (needs_handle or is_atomic or compute) and (outcome := flight.peek()) is not None:
+            result = summarise(self.schema, (outcome,), returning)
+            if not result.rejected:
+                return result
+        if compute is None and not self.skips_duplicates:
+            handle = WriteHandle(self._home, self.schema, returning, (flight,))
+        else:
+            flights = (SkippingFlight(flight, self.skips_duplicates),)
+            handle = ComputedHandle(self._home, self.schema, returning, flights, compute)
+        return handle if is_atomic else dispatcher.track(handle)
 
     def run_in_transaction(self, run: StatementRun, params: Any) -> WriteResult:
         """Write in a transaction of its own, which a failure of the RETURNING list rolls back."""

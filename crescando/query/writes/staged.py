@@ -46,6 +46,7 @@ from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, RequestBuilder
 from crescando.query.execute.running import StatementRun
+from crescando.query.execute.steps import pages_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.volatility import has_effect
@@ -164,7 +165,7 @@ def query_pages(
     """Yield at least one page of a query's result. `check` raises to end the wait for a page."""
     calls, guard = EffectSteps.of_outputs(query), ClientGuard(check)
     planned = plan_part(context, calls.input if calls else query)
-    with guard.run(planned.stream_large, run, values) as pages:
+    with guard.run(pages_of, planned, run, values) as pages:
         while (page := guard.run(next, pages, None)) is not None:
             check()
             yield calls.completed(run, values, page) if calls else page

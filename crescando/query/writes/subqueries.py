@@ -11,6 +11,7 @@ from crescando.expressions.binder.template import Params
 from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
+from crescando.query.execute.steps import stream
 from crescando.query.extras import has_duckdb
 from crescando.query.for_update.correlated import is_correlated
 from crescando.query.for_update.query import plan_row_source
@@ -83,7 +84,7 @@ class Subqueries:
     def results(self, run: StatementRun, params: Params) -> Results:
         """Run the subqueries, and return their results by parameter. The caller must close a stream."""
         if self._queries.keys() == {ROWS}:
-            return {ROWS: self._plans[0].stream(run, params)}
+            return {ROWS: stream(self._plans[0], run, params)}
         if not (self._shared and self.only_read):
             return self._results(run, params)
         with reading_one_state(run, self.tables) if self.tables else nullcontext():

@@ -1,29 +1,24 @@
-"""Runs a plan to completion in the calling thread, which is the application's or a worker."""
-
-from __future__ import annotations
+"""The driver that blocks: it takes the steps of a plan in the application's thread or in a worker."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
-from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.direct import DirectScan
 from crescando.client.execution.sql_types import JustFetched
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.waiting import wait
 from crescando.client.locks.deadlocks import with_statement
 from crescando.client.memory.guard import ClientGuard
 from crescando.compute.functions import plugins
-from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import QueryMemoryError, ReadFailedError, ReadLostError, StatementError
 from crescando.expressions.binder.template import Params
-from crescando.query.execute.direct import DECLINED, begin_directly, wait_for
+from crescando.query.execute.direct import wait_for
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun, verified
+from crescando.query.execute.steps import Execute, Finish, Step, Stream, pages_of, steps_of, take_all
 from crescando.query.runner.plan_cache import LiftedPlan, shared_of
 from crescando.query.runner.planner import is_shared_join
 from crescando.query.runner.queue import Pending
-
-if TYPE_CHECKING:
-    pass
 
 
 class UnbatchableError(StatementError):
@@ -32,24 +27,36 @@ class UnbatchableError(StatementError):
 
 def execute(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
     """Run a plan and return its result. A query that skips the log is in `reading` while it waits."""
-    guard = ClientGuard(run.check_query)
     if plan.is_write and not run.may_write:
         refuse_non_query()
+    first = plan.capped or plan
+    if may_skip_log := first.may_scan and first.has_run:
+        run.check(is_change=False)
+    first.has_run = True
+    steps = steps_of(plan, run.dispatcher, params, may_skip_log=may_skip_log, may_cap=True)
+    work = partial(ClientGuard(run.check_query).run, take_all, steps, partial(_take, reading, run))
     if plan.is_write and not plan.is_immediate:
-        procedure = partial(guard.run, _run_plan, reading, run, params, plan)
-        return run_procedure(with_statement(procedure), run.abandon)
-    try:
-        return guard.run(_run_plan, reading, run, params, plan.capped or plan)
-    except LargeResultError:
-        pass
-    return guard.run(plan.functions.run, _run_large, run, params, plan)
+        return run_procedure(with_statement(work), run.abandon)
+    return work()
 
 
-def _run_plan(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-    if plan.may_scan:
-        if plan.has_run and (answer := _run_directly(reading, run, params, plan)) is not None:
-            return answer
-        plan.has_run = True
+def _take(reading: Pending, run: StatementRun, step: Step) -> Any:
+    match step:
+        case Execute(plan, params):
+            return _run_plan(run, params, plan)
+        case DirectScan():
+            reading[step] = run  # `close` waits for it, as for a read in the log.
+            try:
+                return wait_for(run, step)
+            finally:
+                del reading[step]
+        case Finish():
+            return step.run(run)
+        case Stream(plan, params):
+            return plan.functions.run(read_large, run, params, plan)
+
+
+def _run_plan(run: StatementRun, params: Params, plan: SqlPlan) -> Any:
     if plan.is_immediate or is_shared_join(shared_of(plan)):
         return plan.run(run, params)
     from crescando.query.ddl.statements import Definition
@@ -72,29 +79,10 @@ def _run_plan(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan
         return plan.run(run, params)
 
 
-def _run_directly(reading: Pending, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-    """Execute a query without the log; return None if it needs that."""
-    run.check(is_change=False)
-    if (begun := begin_directly(plan, reader_for(run.dispatcher), params)) is None:
-        return None
-    direct, scan = begun
-    reading[scan] = run  # `close` waits for it, as for a read in the log.
-    try:
-        outcomes = wait_for(run, scan)
-    finally:
-        del reading[scan]
-    try:
-        return None if outcomes is None else direct.answer(outcomes, run)
-    except QueryMemoryError:
-        raise
-    except DECLINED:
-        return None
-
-
-def _run_large(run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+def read_large(run: StatementRun, params: Params, plan: SqlPlan) -> Any:
     """Execute a query that has exceeded its cap."""
     if run.may_stream:
-        return plan.stream_large(run, params)
+        return pages_of(plan, run, params)
     try:
         if (stream := plan.open_stream(run, params)) is not None:
             return stream.read_all()
@@ -126,11 +114,6 @@ def write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
 def refuse_non_query() -> NoReturn:
     """Refuse a statement for which the caller expects rows, before it has any effect."""
     raise StatementError("only a query can be streamed; run other statements with sql()", sqlstate="42809")
-
-
-def reader_for(dispatcher: Dispatcher) -> Dispatcher:
-    """Return the session instead of its transaction, if a query can skip the log there."""
-    return dispatcher.home if dispatcher.home.reads_replica and dispatcher.may_bypass() else dispatcher
 
 
 def _take_snapshot(run: StatementRun) -> None:
