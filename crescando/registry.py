@@ -53,7 +53,7 @@ class Plugin(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def _identity(self) -> tuple[str, ...]:
-        return self.kind, current_name(self.kind, self.name), self.version, self.options
+        return self.kind, canonical_name(self.name), self.version, self.options
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Plugin) and self._identity == other._identity
@@ -121,10 +121,9 @@ def select(kind: str, choice: Choice) -> Plugin:
     return Plugin(kind, name, version_of(factory), options, id(factory) if is_passed else 0)
 
 
-def current_name(kind: str, name: str) -> str:
-    """Return the name for one that an earlier release stored, which added a prime for each redefinition."""
-    name = name.replace("__mp_main__:", "__main__:")  # The main module of a spawned worker.
-    return name if kind == "partitioner" else name.rstrip("'")
+def canonical_name(name: str) -> str:
+    """Return a name that does not depend on whether the main module is that of a spawned worker."""
+    return name.replace("__mp_main__:", "__main__:")
 
 
 def installed(kind: str) -> list[EntryPoint]:
@@ -160,7 +159,7 @@ def _name_of(kind: str, factory: Factory) -> str:
     for entry in installed(kind):
         if entry.module.partition(".")[0] == package and _import(kind, entry.name) is factory:
             return entry.name
-    name = current_name(kind, path)
+    name = canonical_name(path)
     is_anonymous = "<" in path or not hasattr(factory, "__qualname__") or hasattr(factory, "__self__")
     if kind == "partitioner" and is_anonymous:
         # Lambdas and closures share a path, and the tables of one store can use several of them.
@@ -173,7 +172,7 @@ def _name_of(kind: str, factory: Factory) -> str:
 def _load(kind: str, name: str) -> Any:
     if ":" not in name:
         return _import(kind, name)
-    name = current_name(kind, name)
+    name = canonical_name(name)
     while (kind, name) not in _PASSED and name.endswith("'"):
         name = name[:-1]
     return _PASSED.get((kind, name)) or _in_main_module(kind, name) or _import(kind, name)

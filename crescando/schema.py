@@ -14,7 +14,6 @@ import msgspec
 
 from crescando.catalog.constraints import (
     ACTIONS,
-    Check,
     Constraint,
     ForeignKey,
     Identity,
@@ -73,9 +72,7 @@ DECIMALS: tuple[DataType, ...] = tuple(kind for kind in TYPES if kind.is_decimal
 """All decimal types."""
 
 LENGTH_CHECK = "pg_length$"
-"""Precedes a column's name in that of the check with which 0.2.0 enforced its length."""
-
-_LENGTH = re.compile(r'\(?length\("(?:[^"]|"")+"\) <= ([1-9][0-9]{0,8})\)?', re.IGNORECASE)
+"""Precedes a column's name in `ValueTooLongError.constraint`."""
 
 
 class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
@@ -604,11 +601,6 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         names = (self.key_name, *(each.name for each in self.constraints), *(x.name for x in self.indexes))
         return tuple(filter(None, names))
 
-    @property
-    def length_checks(self) -> list[str]:
-        """The names under which programs written for 0.2.0 drop the lengths of columns."""
-        return [LENGTH_CHECK + each.name for each in self.columns if each.max_length]
-
     def renamed(self, old: str, new: str) -> TableSchema:
         """Return the schema with a column renamed wherever it occurs. Ids and the version are unchanged."""
         names = {self.column(old).name: new}
@@ -668,21 +660,6 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             has_rules=has_rules,
             has_generated=has_generated,
         )
-
-    def without_length_checks(self) -> TableSchema:
-        """Return the schema with a `ColumnDef.max_length` in place of each `LENGTH_CHECK`."""
-        columns, kept = {each.name: each for each in self.columns}, []
-        for each in self.constraints:
-            is_named = each.is_enforced and each.name.startswith(LENGTH_CHECK)
-            found = (
-                is_named and isinstance(each, Check) and each.is_valid and _LENGTH.fullmatch(each.expression)
-            )
-            if found and (column := columns[each.columns[0]]).type is DataType.STRING:
-                limit = min(int(found[1]), column.max_length or int(found[1]))
-                columns[column.name] = msgspec.structs.replace(column, max_length=limit)
-            else:
-                kept.append(each)
-        return msgspec.structs.replace(self, columns=tuple(columns.values()), constraints=tuple(kept))
 
     def without_domain_rules(self) -> TableSchema:
         """Return the table as it was declared, without what `with_domain_rules` adds."""

@@ -58,10 +58,6 @@ class IntegrityError(DatabaseError):
     sqlstate = "23000"
 
 
-class _TooLongError(DataError, IntegrityError):
-    """A string is too long for its column, which 0.2.0 reported as a violated constraint."""
-
-
 class InternalError(DatabaseError):
     """An internal invariant was violated."""
 
@@ -97,7 +93,7 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
         case errors.ClosedError():
             return InterfaceError
         case errors.ValueTooLongError():
-            return _TooLongError
+            return DataError
         case errors.LoadConflictError() | errors.ConstraintError():
             return IntegrityError
         case errors.TypeMismatchError() if is_postgres and error.sqlstate.startswith("42"):

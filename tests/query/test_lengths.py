@@ -198,9 +198,8 @@ def test_file_load_names_the_line(store, tmp_path):
     assert rows(store) == ROWS
 
 
-def test_programs_for_the_length_check_keep_working(store):
-    store.sql('CREATE TABLE c (a VARCHAR(2), CONSTRAINT "pg_length$a" CHECK (length("a") <= 2))')
-    assert store.table("c").schema.constraints == ()
+def test_the_error_names_the_column_and_the_value(store):
+    store.sql("CREATE TABLE c (a VARCHAR(2))")
     with pytest.raises(ConstraintError) as caught:
         store.table("c").insert([("",), ("abc",)]).result()
     error = pickle.loads(pickle.dumps(caught.value))
@@ -208,9 +207,7 @@ def test_programs_for_the_length_check_keep_working(store):
     assert (error.sqlstate, str(error)) == ("22001", str(caught.value))
     with dbapi.connect(store) as connection, pytest.raises(dbapi.DataError) as caught:
         connection.cursor().execute("INSERT INTO c VALUES (?)", ("abc",))
-    assert isinstance(caught.value, dbapi.IntegrityError)
-    store.sql('ALTER TABLE c DROP CONSTRAINT "pg_length$a"')
-    store.sql("INSERT INTO c VALUES ('abc')")
+    assert not isinstance(caught.value, dbapi.IntegrityError)
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from crescando.catalog.references import has_same_layout, is_unique_key, linked,
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.expressions.binder.arguments import ExpressionLike
-from crescando.schema import LENGTH_CHECK, ColumnDef, HashPartition, TableSchema
+from crescando.schema import ColumnDef, HashPartition, TableSchema
 from crescando.sql.column_input import input_of
 
 
@@ -40,7 +40,7 @@ def prepared_schema(schema: TableSchema) -> TableSchema:
 
         schema = with_stored_formulas(schema)
     constraints = (_stored(x, schema) if expressions_of(x) else x for x in schema.constraints)
-    return replace(schema, constraints=tuple(constraints)).without_length_checks()
+    return replace(schema, constraints=tuple(constraints))
 
 
 def _stored(check: Constraint, schema: TableSchema) -> Constraint:
@@ -62,9 +62,6 @@ def without_constraint(schema: TableSchema, name: str) -> TableSchema:
         is_default = schema.partition_key == schema.declared_key[0] and schema.partition == HashPartition()
         placed_by = "" if is_default or schema.is_reference else schema.partition_key
         return replace(schema.keyed_by(()), primary_key_name="", partition_key=placed_by)
-    if name in schema.length_checks:
-        columns = (replace(x, max_length=0) if LENGTH_CHECK + x.name == name else x for x in schema.columns)
-        return replace(schema, columns=tuple(columns))
     kept = tuple(each for each in schema.constraints if each.name != name)
     if len(kept) == len(schema.constraints):
         names = ", ".join(filter(None, (schema.key_name, *(each.name for each in kept)))) or "none"

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from crescando.composition.durability.catalog import directory_of, plugin_of, stored_plugin
 from crescando.composition.durability.format import State
 from crescando.errors import CrescandoError, PluginError, RefusedError
-from crescando.registry import current_name
+from crescando.registry import canonical_name
 from crescando.routing.control import Restore
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
@@ -78,7 +78,7 @@ class RoutingRestore:
         """Return the message that applies the state, or None if the store's options already yield it."""
         state, config = self._state, self._config
         assert state.routing is not None
-        if config.plugin.name != current_name("routing", state.routing.name):
+        if config.plugin.name != canonical_name(plugin_of(state.routing).name):
             raise PluginError(f"this store uses {config.plugin}")
         if not isinstance(config, TableConfig):
             raise PluginError("only a plug-in derived from BaseConfig has a stored state")

@@ -15,7 +15,7 @@ from crescando.catalog.differences import differing
 from crescando.catalog.jobs import Fingerprint, JobWrite
 from crescando.catalog.namespaces import placed
 from crescando.catalog.references import linked
-from crescando.catalog.sequences import SERIALS, with_sequence_rules
+from crescando.catalog.sequences import with_sequence_rules
 from crescando.catalog.user_types import Domain, EnumType
 from crescando.composition.durability import format as stored
 from crescando.errors import PluginError
@@ -148,6 +148,10 @@ def stored_plugin(plugin: Plugin | None) -> stored.Plugin | None:
 
 def plugin_of(plugin: stored.Plugin) -> Plugin:
     """Return the plug-in that a stored identity names."""
+    if plugin.needs_upgrade:
+        from crescando.composition.durability import upgrade
+
+        plugin = upgrade.plugin(plugin)
     return Plugin(plugin.kind, plugin.name, plugin.version, plugin.options)
 
 
@@ -186,6 +190,10 @@ def schemas_of(state: stored.State) -> dict[int, TableSchema]:
 
 
 def _schema(table: stored.Table) -> TableSchema:
+    if table.needs_upgrade:
+        from crescando.composition.durability import upgrade
+
+        table = upgrade.table(table)
     return TableSchema(
         table.name,
         tuple(map(_column, table.columns)),
@@ -206,7 +214,7 @@ def _schema(table: stored.Table) -> TableSchema:
         owner=table.owner,
         acls=table.acls,
         global_key=table.global_key,
-    ).without_length_checks()
+    )
 
 
 def _field(column: ColumnDef) -> stored.Field:
@@ -234,9 +242,6 @@ def _field(column: ColumnDef) -> stored.Field:
 
 
 def _column(field: stored.Field) -> ColumnDef:
-    if (sequence := field.declared.removeprefix("nextval ")) != field.declared:
-        declared = SERIALS.get(DataType(field.type), "") if field.identity else ""
-        field = replace(field, declared=declared, sequence=sequence)
     own = field.identity
     identity = None if own is None else Identity(**asdict(own))
     enum = EnumType(field.enum.oid, field.enum.name, field.enum.labels) if field.enum else None

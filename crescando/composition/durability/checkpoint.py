@@ -16,7 +16,6 @@ from crescando.composition.durability.catalog import schemas_of
 from crescando.composition.durability.disk import Disk, ReadableDisk, damaged
 from crescando.composition.durability.entries import begin_of, event_of
 from crescando.composition.durability.manifest import MANIFEST, write_manifest
-from crescando.composition.durability.parquet import read_chunks
 from crescando.composition.durability.progress import Progress
 from crescando.composition.durability.row_files import FILE_BYTES, RowFiles, read_extent, size_of
 from crescando.compute.columns.buffers import IncomingBuffer, OutgoingBuffers
@@ -161,11 +160,10 @@ class CheckpointReader:
                 raise self._malformed(each.table, error) from error
             self.extents[number] = each.extents
             yield chunk
-        n_done, n_rows = 0, sum(file.rows for file in self.manifest.files)
-        for chunk in read_chunks(self.source, self.folder, self.manifest):
-            n_done += chunk.n_rows
-            self._progress.update(f"converted {n_done:,} of {n_rows:,} rows from an earlier format")
-            yield chunk
+        if self.manifest.files:
+            from crescando.composition.durability import upgrade
+
+            yield from upgrade.checkpoint_rows(self.source, self.folder, self.manifest, self._progress)
 
     def _read(self, extents: stored.Extents) -> Iterator[bytes]:
         for extent in extents:

@@ -1,19 +1,14 @@
-"""Convert statements, rows and load steps to and from their stored form (`format`)."""
+"""Convert statements and load steps to and from their stored form (`format`)."""
 
-import struct
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
-import numpy as np
 from msgspec.structs import replace
-from numpy.typing import NDArray
 
 from crescando.composition.durability import format as stored
-from crescando.compute.columns.dtypes import PHYSICAL
-from crescando.compute.columns.string_heap import StringArray, shrink_offsets
+from crescando.composition.durability.logged_columns import column_of
 from crescando.compute.statement.encoded_rows import EncodedRows
-from crescando.compute.statement.functions import EAGER_COALESCE
 from crescando.compute.statement.load_steps import (
     Abort,
     Begin,
@@ -37,14 +32,11 @@ from crescando.compute.statement.shape import (
     MergeShape,
     Operation,
     Parameter,
-    Row,
     Shape,
     Term,
 )
 from crescando.errors import InvariantError
-from crescando.schema import (
-    DataType,
-)
+from crescando.schema import DataType
 from crescando.types import ProcessId
 
 REPLAYER = ProcessId("client", "recovery")
@@ -55,54 +47,7 @@ _COPY, _MERGE = "copy", "merge"
 _LAZY_COALESCE = "lazy_coalesce"
 """In the log, ``coalesce`` evaluates all arguments, so that replay rejects the rows that an old write did."""
 
-_NO_OFFSETS = bytes(8)
-_PACKERS = {np.dtype(f"<{code}"): struct.Struct(f"<{code}").pack for code in "?bhiqfd"}
-
 Replayed = Operation | LoadStep | stored.Change
-
-
-def values_of(columns: Iterable[Column]) -> tuple[stored.Values, ...]:
-    """Return columns in their logged form, sharing their memory where possible."""
-    if type(columns) is Row:
-        return tuple(map(_one_value, columns.types, columns.values))
-    return tuple(
-        stored.Values(
-            column.type.value,
-            _raw(column.values, PHYSICAL[column.type].newbyteorder("<")),
-            None if column.valid is None else _raw(column.valid, "?"),
-            _raw(column.strings.offsets, "<i8"),
-            _raw(column.strings.heap, "u1"),
-        )
-        for column in columns
-    )
-
-
-def _one_value(kind: DataType, value: Any) -> stored.Values:
-    offsets, heap = _NO_OFFSETS, b""
-    if value is not None and kind.is_textual:
-        heap, value = value if type(value) is bytes else value.encode(), 0
-        offsets += len(heap).to_bytes(8, "little")
-    data = _PACKERS[PHYSICAL[kind]](0 if value is None else value)
-    valid = memoryview(b"\0") if value is None else None
-    return stored.Values(kind._value_, memoryview(data), valid, memoryview(offsets), memoryview(heap))
-
-
-def _raw(array: NDArray[Any], dtype: Any) -> memoryview:
-    return np.ascontiguousarray(array, dtype).data
-
-
-def column_of(values: stored.Values) -> Column:
-    """Return a logged column, with memory of its own."""
-    kind = DataType(values.type)
-    data = np.frombuffer(values.data, PHYSICAL[kind].newbyteorder("<")).astype(PHYSICAL[kind])
-    valid = None if values.valid is None else np.frombuffer(values.valid, np.bool_).copy()
-    offsets = np.frombuffer(values.offsets, "<i8").astype(np.int64)
-    if len(offsets) == 1:
-        return Column(kind, data, valid)
-    heap = np.frombuffer(values.heap, np.uint8).copy()
-    return Column(
-        kind, data, valid, StringArray(heap, shrink_offsets(offsets), kind.descriptor.stored is bytes)
-    )
 
 
 def statement_of(shape: Shape) -> stored.Statement:
@@ -186,7 +131,9 @@ def _engine_expression(expression: stored.Expression) -> Term:
     if operator == _LAZY_COALESCE:
         operator = "coalesce"
     elif operator == "coalesce" and _has_computed_fallback(arguments):
-        operator = EAGER_COALESCE
+        from crescando.composition.durability import upgrade
+
+        return upgrade.coalesce(arguments, kind)
     return Apply(operator, arguments, kind)
 
 
@@ -247,6 +194,14 @@ def step_of(event: stored.LoadEvent, position: int) -> LoadStep:
     return LoadStep(position, REPLAYER, -1, (), work)
 
 
+def _staged_rows(chunk: stored.Chunk) -> EncodedRows | tuple[Column, ...]:
+    if not chunk.encoded:
+        from crescando.composition.durability import upgrade
+
+        return upgrade.staged_rows(chunk)
+    return EncodedRows.from_bytes(chunk.encoded)
+
+
 def replayed(record: stored.Record, after: int = -1) -> Iterator[Replayed]:
     """Yield a record's entries above a position. Writes are numbered by position, load steps -1."""
     shapes = [_shape(statement) for statement in record.statements]
@@ -258,11 +213,7 @@ def replayed(record: stored.Record, after: int = -1) -> Iterator[Replayed]:
             parameters = _constants(entry.constants) or tuple(map(column_of, entry.rows))
             yield Operation(at, REPLAYER, at, shapes[entry.statement], parameters, (), entry.step)
         elif isinstance(entry, stored.Chunk):
-            rows = (
-                EncodedRows.from_bytes(entry.encoded) if entry.encoded else tuple(map(column_of, entry.rows))
-            )
-            yield LoadStep(
-                at, REPLAYER, -1, (), Stage(entry.load, entry.partition, entry.attempt, entry.chunk, rows)
-            )
+            work = Stage(entry.load, entry.partition, entry.attempt, entry.chunk, _staged_rows(entry))
+            yield LoadStep(at, REPLAYER, -1, (), work)
         elif isinstance(entry, stored.Change):
             yield entry

@@ -1,7 +1,7 @@
 """The disk format: every structure that is stored. Fields added after format 1 have defaults.
 
 These types refer to no engine, routing or wire type, so those can change without changing stored data.
-Changing a field, a tag or the meaning of an operator requires a new `VERSION`, a reader for the old one
+Changing a field, a tag or the meaning of an operator requires a new `VERSION`, a conversion in `upgrade`
 and a fixture in ``tests/composition/durability/stores``.
 Readers skip unknown last fields, so adding one that does not affect replay needs neither.
 """
@@ -17,6 +17,9 @@ VERSION = DISK_FORMATS[LEVEL]
 """The latest format. A cluster writes that of its level."""
 
 MARKER = "store.json"
+
+LENGTH_PREFIX, SEQUENCE_PREFIX = "pg_length$", "nextval "
+"""Format 3 has a column's length in a check ``pg_length$COLUMN``, and declares ``nextval SEQUENCE``."""
 
 Ranges = tuple[tuple[int, int], ...]
 """Closed ranges of ring positions, ascending."""
@@ -133,11 +136,7 @@ class Domain(Struct, frozen=True):
 
 
 class Field(Struct, frozen=True, omit_defaults=True):
-    """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it.
-
-    Format 3 has no `max_length`, but a check named ``pg_length$COLUMN``. It has no `sequence`, but
-    declares ``nextval NAME``.
-    """
+    """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it."""
 
     id: int
     name: str
@@ -231,6 +230,11 @@ class Plugin(Struct, frozen=True):
     version: str
     options: str
 
+    @property
+    def needs_upgrade(self) -> bool:
+        """Whether its name has primes, which now distinguish only the partitioners of one store."""
+        return self.kind != "partitioner" and self.name.endswith("'")
+
 
 class Partitioning(Struct, frozen=True):
     """``hash`` with salt, ``range`` with bounds, ``plugin`` with fingerprint, or ``reference``."""
@@ -270,6 +274,12 @@ class Table(Struct, frozen=True, omit_defaults=True):
     owner: int = 0
     acls: tuple[tuple[str, str, tuple[tuple[int, str], ...]], ...] = ()
     global_key: tuple[str, ...] = ()
+
+    @property
+    def needs_upgrade(self) -> bool:
+        """Whether it has the lengths or sequences of format 3."""
+        has_lengths = any(each.name.startswith(LENGTH_PREFIX) for each in self.constraints)
+        return has_lengths or any(each.declared.startswith(SEQUENCE_PREFIX) for each in self.columns)
 
 
 class Counter(Struct, frozen=True, array_like=True):

@@ -21,8 +21,9 @@ from crescando.composition.durability import format as stored
 from crescando.composition.durability.catalog import directory_of, state_of, with_counters
 from crescando.composition.durability.checkpoint import CheckpointReader, CheckpointWriter, Offload, Steps
 from crescando.composition.durability.disk import Disk
-from crescando.composition.durability.entries import event_of, statement_of, values_of
+from crescando.composition.durability.entries import event_of, statement_of
 from crescando.composition.durability.log import LogWriter, segment_path, segments
+from crescando.composition.durability.logged_columns import values_of
 from crescando.composition.durability.manifest import MANIFEST
 from crescando.composition.durability.receipts import ReceiptBook
 from crescando.composition.durability.recovery import Reusable

@@ -73,20 +73,21 @@ class _Definitions:
     def restored(self, entry: Entry) -> Entry:
         if type(entry) is not Change:
             return entry
+        if entry.delta is None:
+            from crescando.composition.durability import upgrade
+
+            entry = upgrade.change(entry, self._state)
         old, new, delta = self._state, entry.state, entry.delta
-        if delta is None:
-            unchanged = set(entry.unchanged)
-            tables, counters = [each for each in old.tables if each.id in unchanged], list(new.counters)
-        else:
-            tables, counters = list(old.tables), list(old.counters[: delta.n_counters])
-            for key in delta.dropped:
-                del tables[bisect_left(tables, key, key=_ID)]
-            for at, counter in zip(delta.counter_indexes, new.counters, strict=True):
-                counters[at : at + 1] = [counter]
+        assert delta is not None
+        tables, counters = list(old.tables), list(old.counters[: delta.n_counters])
+        for key in delta.dropped:
+            del tables[bisect_left(tables, key, key=_ID)]
+        for at, counter in zip(delta.counter_indexes, new.counters, strict=True):
+            counters[at : at + 1] = [counter]
         for each in new.tables:
             tables[bisect_left(tables, each.id, key=_ID) : bisect_right(tables, each.id, key=_ID)] = [each]
         self._state = replace(new, tables=tuple(tables), counters=tuple(counters))
-        return replace(entry, state=self._state, unchanged=(), delta=None)
+        return replace(entry, state=self._state, delta=None)
 
 
 def _converted(record: Record, convert: Callable[[Entry], Entry]) -> Record:

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from crescando.composition.durability import format as stored
 from crescando.composition.durability.catalog import scope_of
-from crescando.composition.durability.entries import column_of, values_of
 from crescando.composition.durability.log import LogReader
+from crescando.composition.durability.logged_columns import column_of, values_of
 from crescando.composition.durability.stored_replica import StoredReplica
 from crescando.engine.write_results import Rejection, Remark, Written
 from crescando.types import ProcessId

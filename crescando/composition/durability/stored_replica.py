@@ -82,7 +82,7 @@ class StoredReplica:
 
     @property
     def logs_progress(self) -> bool:
-        """Whether its writer logged `format.Progress`, which releases up to 0.5 did not."""
+        """Whether its writer logged `format.Progress`, which began with format 8."""
         return self.manifest.complete_loads is not None
 
     def since_checkpoint(self) -> Stream:

@@ -13,7 +13,7 @@ from crescando.catalog.references import with_names
 from crescando.catalog.remarks import with_originals, without_dropped
 from crescando.catalog.sequences import SERIALS, sequences_in, sequences_of, unlinked, with_links
 from crescando.client.alteration.changes import apply_alteration
-from crescando.client.alteration.definitions import Alteration, without_constraint
+from crescando.client.alteration.definitions import Alteration
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import CrescandoError, Refused, RefusedError
 from crescando.expressions.translate import Translator
@@ -130,9 +130,7 @@ def _apply(draft: Draft, action: Node, new_id: int, parsed: Parsed) -> None:
         case "drop column" | "drop constraint":
             is_column, after = action.key == "drop column", table
             names = table.column_names if is_column else table.constraint_names
-            if not is_column and action.name in table.length_checks:
-                after = without_constraint(table, action.name)
-            elif not args["may_be_missing"] or action.name in names:
+            if not args["may_be_missing"] or action.name in names:
                 after = (without_column if is_column else _without_constraint)(table, action.name)
             draft.drop(after, f"{action.key.removeprefix('drop ')} {action.name!r}", args["behavior"])
         case "set placement":

@@ -155,7 +155,7 @@ class Typing:
     def _subquery_scan(self, scan: plan.SubqueryScan) -> Columns:
         with naming_errors(scan.view) if scan.view else nullcontext():
             columns = self.common_table(scan.common) if scan.common else self.columns(scan.query)
-        if scan.view:  # A view of an earlier release has recorded no declared types.
+        if scan.view:  # If it has recorded no declared types, only its query can supply them.
             pairs = zip(scan.view.columns, columns, strict=True)
             columns = [each._replace(declared=stored.declared or each.declared) for stored, each in pairs]
         return [columns[at].seen_as(x.name) for x, at in zip(scan.fields, scan.positions, strict=True)]

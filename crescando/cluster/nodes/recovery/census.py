@@ -16,7 +16,7 @@ from msgspec.structs import asdict, replace
 
 from crescando.cluster.nodes.recovery.evidence import Evidence, Running, layouts_of
 from crescando.cluster.nodes.recovery.genesis import UNSET, renewed, resolved
-from crescando.levels import FIRST_LEVEL, node_refusal
+from crescando.levels import PREVIOUS_LEVEL, node_refusal
 from crescando.roles.protocol.discovery import Layout, NodeStatus, Phase, Startup
 from crescando.roles.protocol.findings import Findings
 from crescando.routing.roster import FoundingSettings, NodeRecord, Roster, name_order, newest
@@ -56,7 +56,7 @@ class Census:
         self.roster = roster = newest(each.roster for each in leaders or related)
         generation = max((each.generation for each in related), default=0)
         self._stored_level = max(
-            (each.stored_level for each in related if each.generation == generation), default=FIRST_LEVEL
+            (each.stored_level for each in related if each.generation == generation), default=PREVIOUS_LEVEL
         )
         self.outdated = {
             node: node_refusal(node, each.level, self._stored_level)
@@ -265,7 +265,7 @@ class Census:
         """Return the roster with which these nodes restart; raises `SpecError` if a role has no node."""
         assert self.settings is not None
         old = replace(self.roster, settings=self.settings) if self.roster else Roster(self.settings)
-        # A cluster of an earlier release has no roster, so only the files have its absent nodes.
+        # The roster is optional on disk, so only the cluster files may name a node that is given up.
         for state in self.states.values():
             for node in self.given_up & state.listed.keys():
                 if old.get(node) is None:
