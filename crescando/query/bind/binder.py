@@ -1,12 +1,13 @@
 """Builds the logical plan of a query from its tree; any clause that is not listed here is an error."""
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from crescando.catalog.sources import require_current
 from crescando.client.execution.dispatcher import Catalog
+from crescando.common.lazy import lazy_import
 from crescando.errors import UnknownColumnError, counted
 from crescando.expressions.expression import Literal, Ordering
 from crescando.query.bind.correlation import rank_correlated_limit
@@ -17,9 +18,7 @@ from crescando.query.bind.translate import check_args, label_of, name_of, named_
 from crescando.query.extras import has_duckdb
 from crescando.query.logical import walk
 from crescando.query.logical.errors import check_width, too_deep
-from crescando.query.logical.given_rows import query_of
 from crescando.query.logical.grouping import determined_fields
-from crescando.query.logical.locks import place_clauses
 from crescando.query.logical.plan import (
     COMMA,
     CommonTable,
@@ -49,6 +48,13 @@ from crescando.query.logical.plan import (
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import aggregate_of
 from crescando.sql.tree import SET_OPERATIONS, Node, Parsed, RowLock
+
+if TYPE_CHECKING:
+    from crescando.query.logical.given_rows import query_of
+    from crescando.query.logical.locks import place_clauses
+else:
+    lazy_import(globals(), "crescando.query.logical.given_rows", "query_of")
+    lazy_import(globals(), "crescando.query.logical.locks", "place_clauses")
 
 GIVEN_ROWS = "given rows"
 """The kind of a query whose `value` is its result."""

@@ -7,15 +7,22 @@ was created. Tables and columns that were added since cannot change its meaning.
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.query.bind.view_functions import require_signatures
+from crescando.common.lazy import lazy_import
 from crescando.query.logical.errors import NESTING_MAX, ViewError, naming_errors
 from crescando.schema import TableSchema
 from crescando.sql.clock import CLOCK
 from crescando.sql.parser import parse
-from crescando.sql.reader_zone import with_zone
 from crescando.sql.tree import Parsed
+
+if TYPE_CHECKING:
+    from crescando.query.bind.view_functions import require_signatures
+    from crescando.sql.reader_zone import with_zone
+else:
+    lazy_import(globals(), "crescando.query.bind.view_functions", "require_signatures")
+    lazy_import(globals(), "crescando.sql.reader_zone", "with_zone")
 
 EXPANSIONS_MAX = 256
 """Uses of views within one view, including itself and counting each path to a view."""

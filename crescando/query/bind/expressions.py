@@ -1,14 +1,14 @@
 """Binds the expressions of one scope, with their subqueries, aggregates and window functions."""
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
+from crescando.common.lazy import lazy_import
 from crescando.errors import NotSupportedError, SqlError, counted
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import CLOCKS, Call, Expr, Literal, Ordering
-from crescando.query.bind.refusals import routine_refusal, sequence_refusal
 from crescando.query.bind.scope import NameScope, find
 from crescando.query.bind.translate import StatementTranslator, is_constant_query, output_name
 from crescando.query.logical.plan import (
@@ -27,6 +27,11 @@ from crescando.query.logical.plan import (
 from crescando.query.logical.volatility import is_volatile
 from crescando.sql.aggregates import AGGREGATES, ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.tree import COMPARISONS, GROUPINGS, ONE_VALUE, QUERIES, Node, Parsed
+
+if TYPE_CHECKING:
+    from crescando.query.bind.refusals import routine_refusal, sequence_refusal
+else:
+    lazy_import(globals(), "crescando.query.bind.refusals", "routine_refusal", "sequence_refusal")
 
 _CLAUSES = ("over", "filter", "within")
 _HINTS = {"min": "; use least() for several", "max": "; use greatest() for several"}

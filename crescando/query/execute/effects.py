@@ -17,6 +17,7 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.expressions.unpacked import column_of, concatenated, value_of
 from crescando.compute.statement.shape import Column
@@ -24,33 +25,26 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.expression import ColumnName, Literal
 from crescando.expressions.values.columns import column_from_list, take
 from crescando.query.execute.bounds import row_bounds
-from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import count_uses, evaluated_queries, standalone, used_tables
-from crescando.query.logical.determinism import is_deterministic
-from crescando.query.logical.given_rows import first_row_of, materialized
 from crescando.query.logical.volatility import has_effect, is_effect, uses_sequence
-from crescando.query.rewrite.postponement import (
-    Compute,
-    EffectCall,
-    Fetch,
-    Page,
-    Postponed,
-    RowCalls,
-    Test,
-    input_label,
-    postponed,
-    postponed_outputs,
-    with_filters_below_effects,
-)
 from crescando.query.typer import Typing
 from crescando.schema import ColumnDef, DataType
 
 if TYPE_CHECKING:
+    from crescando.query.execute import one_state
+    from crescando.query.logical.determinism import is_deterministic
+    from crescando.query.logical.given_rows import first_row_of, materialized
+    from crescando.query.rewrite import postponement
     from crescando.query.sequence_functions import Call as SequenceCall
     from crescando.query.sequence_functions import SequenceFunctions
+else:
+    lazy_import(globals(), "crescando.query.execute", "one_state")
+    lazy_import(globals(), "crescando.query.logical.determinism", "is_deterministic")
+    lazy_import(globals(), "crescando.query.logical.given_rows", "first_row_of", "materialized")
+    lazy_import(globals(), "crescando.query.rewrite", "postponement")
 
 Planner = Callable[[plan.Query], SqlPlan]
 
@@ -59,10 +53,10 @@ def plan_effects(context: PlanContext, query: plan.Query, plan_part: Planner) ->
     """Plan a query whose effects depend on the order of its rows; return None for any other."""
     if not has_effect(query):
         return None
-    divided = postponed(query)
+    divided = postponement.postponed(query)
     if divided is None or divided.branches:  # The steps move conditions into any subquery but a union.
-        query = with_filters_below_effects(query)
-        divided = divided and postponed(query)
+        query = postponement.with_filters_below_effects(query)
+        divided = divided and postponement.postponed(query)
     if divided:
         return PostponedCalls(context, divided, plan_part)
     early = _early_queries(query)
@@ -99,10 +93,12 @@ class _Execution:
 class EffectSteps:
     """Applies the steps of a query to the result of its `input`."""
 
-    def __init__(self, divided: Postponed, n_later_calls: int = 0) -> None:
+    def __init__(self, divided: postponement.Postponed, n_later_calls: int = 0) -> None:
         self.input, self._steps, self._outputs = divided.input, divided.steps, divided.outputs
         self._bound: BoundTerms = {}
-        n_calls = n_later_calls + sum(isinstance(each, RowCalls | Fetch) for each in self._steps)
+        n_calls = n_later_calls + sum(
+            isinstance(each, postponement.RowCalls | postponement.Fetch) for each in self._steps
+        )
         # Batches would make the first call of all rows before the second one of any.
         self._is_row_wise = n_calls > 1
         self._branches = [EffectSteps(each, n_calls) for each in divided.branches]
@@ -110,7 +106,7 @@ class EffectSteps:
     @classmethod
     def of_outputs(cls, query: plan.Query) -> EffectSteps | None:
         """Return the steps of a select list, for a caller that locks the rows of the input first."""
-        divided = postponed_outputs(query) if has_effect(query) else None
+        divided = postponement.postponed_outputs(query) if has_effect(query) else None
         return divided and cls(divided)
 
     def completed(self, run: StatementRun, values: ParamValues, answer: Answer) -> Answer:
@@ -126,7 +122,9 @@ class EffectSteps:
     def _batches(self, execution: _Execution, later_pages: Sequence[_Counter]) -> Iterator[list[Column]]:
         """Yield at least one batch of the result, and stop when a page is full."""
         values = execution.values
-        pages = [_Counter(*row_bounds(each, values)) for each in self._steps if isinstance(each, Page)]
+        pages = [
+            _Counter(*row_bounds(each, values)) for each in self._steps if isinstance(each, postponement.Page)
+        ]
         inputs = self._branch_batches if self._branches else self._input_batches
         for columns in inputs(execution, [*pages, *later_pages]):
             yield self._applied(_Batch(columns, values, self._bound), iter(pages), execution)
@@ -153,15 +151,15 @@ class EffectSteps:
     def _applied(self, batch: _Batch, pages: Iterator[_Counter], execution: _Execution) -> list[Column]:
         for step in self._steps:
             match step:
-                case RowCalls():
+                case postponement.RowCalls():
                     _make_calls(step.calls, batch, execution.functions)
-                case Fetch():
+                case postponement.Fetch():
                     batch.add(step.label, _fetched(step, batch, execution))
-                case Compute():
+                case postponement.Compute():
                     batch.add(step.label, batch.rows().compute(step.term))
-                case Test():
+                case postponement.Test():
                     batch.keep(batch.rows().matching(step.condition))
-                case Page():
+                case postponement.Page():
                     batch.keep(next(pages).take(batch.n_rows))
         rows = batch.rows()
         return [rows.compute(term) for _, term in self._outputs]
@@ -180,7 +178,7 @@ def _converted(column: Column, kind: DataType) -> Column:
     return RowEvaluator(["value"], [column], "SELECT", {}).compute(ColumnName("value").engine_cast(kind))
 
 
-def _fetched(step: Fetch, batch: _Batch, execution: _Execution) -> Column:
+def _fetched(step: postponement.Fetch, batch: _Batch, execution: _Execution) -> Column:
     """Return the value of a subquery for each row, or NULL if no row needs it."""
     if not (batch.n_rows if step.guard is None else len(batch.rows().matching(step.guard))):
         return _nulls(execution.types(step.query)[0], batch.n_rows)
@@ -207,7 +205,7 @@ class _Batch:
     """Consecutive rows of the input, with the columns that the steps have added."""
 
     def __init__(self, columns: list[Column], values: ParamValues, bound: BoundTerms) -> None:
-        self._names = list(map(input_label, range(len(columns))))
+        self._names = list(map(postponement.input_label, range(len(columns))))
         self._columns, self.values, self._bound = columns, values, bound
 
     @property
@@ -233,7 +231,7 @@ def _concatenated(columns: Sequence[Column]) -> Column:
     return column_of(concatenated(list(map(value_of, columns)), list(map(len, columns))))
 
 
-def _requests(call: EffectCall, batch: _Batch) -> tuple[np.ndarray, list[SequenceCall]]:
+def _requests(call: postponement.EffectCall, batch: _Batch) -> tuple[np.ndarray, list[SequenceCall]]:
     """Return the rows for which a call is made, and its name with the arguments of each."""
     chosen = np.arange(batch.n_rows) if call.guard is None else batch.rows().matching(call.guard)
     rows = batch.rows(None if call.guard is None else chosen)
@@ -245,7 +243,9 @@ def _requests(call: EffectCall, batch: _Batch) -> tuple[np.ndarray, list[Sequenc
     return chosen, list(zip(repeat(call.invocation.name), arguments))
 
 
-def _make_calls(calls: Sequence[EffectCall], batch: _Batch, functions: SequenceFunctions) -> None:
+def _make_calls(
+    calls: Sequence[postponement.EffectCall], batch: _Batch, functions: SequenceFunctions
+) -> None:
     """Make calls row by row, and add their results to the batch."""
     chosen, listed = zip(*(_requests(each, batch) for each in calls), strict=True)
     rows, numbers = np.concatenate(chosen), np.repeat(range(len(calls)), list(map(len, chosen)))
@@ -290,11 +290,11 @@ def _as_string(value: object) -> str | None:
 class PostponedCalls(SqlPlan):
     """Runs the steps of a query, and each of `Postponed.queries` when they first need it."""
 
-    def __init__(self, context: PlanContext, divided: Postponed, plan_part: Planner) -> None:
+    def __init__(self, context: PlanContext, divided: postponement.Postponed, plan_part: Planner) -> None:
         super().__init__(context)
         self._steps = EffectSteps(divided)
         self._parts = {each: plan_part(each) for each in dict.fromkeys(divided.queries)}
-        readers = list(filter(None, map(stored_tables, self._parts)))
+        readers = list(filter(None, map(one_state.stored_tables, self._parts)))
         self._tables = list(chain.from_iterable(readers)) if len(readers) > 1 else []
         """The tables that need a snapshot, because several parts read them."""
 
@@ -308,7 +308,7 @@ class PostponedCalls(SqlPlan):
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
         execution = _Execution(run, self.values(params), lambda query: self._parts[query].run(run, params))
-        with reading_one_state(run, self._tables) if self._tables else nullcontext():
+        with one_state.reading_one_state(run, self._tables) if self._tables else nullcontext():
             return self._steps.result(execution)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
@@ -334,7 +334,7 @@ def _early_queries(root: plan.Query) -> list[plan.Query]:
         has_late_test = any(map(is_effect, plan.operands(walk.tests_of(query.pipeline.row_filter))))
         if query in tested and query.pipeline.project and not has_late_test:
             continue  # EXISTS does not evaluate the select list of a plain query.
-        divided = postponed(first_row_of(query) if query in tested else query)
+        divided = postponement.postponed(first_row_of(query) if query in tested else query)
         if divided and divided.depends_on_order:
             early.add(query)
             absorbed.update(walk.queries(query))  # Its own plan takes care of those.
@@ -362,7 +362,7 @@ class EarlyQueries(SqlPlan):
         super().__init__(context)
         self._query, self._early, self._plan_part = query, early, plan_part
         self._tested = _tested_queries(evaluated_queries(query))
-        self._tables = stored_tables(query)
+        self._tables = one_state.stored_tables(query)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
         """See `SqlPlan.run`."""
@@ -371,7 +371,7 @@ class EarlyQueries(SqlPlan):
             answer: Answer = self._plan_part(standalone(query)).uncut.run(run, params)
             return answer
 
-        with reading_one_state(run, self._tables) if len(self._tables) > 1 else nullcontext():
+        with one_state.reading_one_state(run, self._tables) if len(self._tables) > 1 else nullcontext():
             return execute(materialized(self._early, execute, self._tested).query(self._query))
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:

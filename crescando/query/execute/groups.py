@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
@@ -11,6 +11,7 @@ from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_an
 from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
 from crescando.client.execution.merge import Resent, merged_groups
 from crescando.client.memory.pool import POOL, SMALL_BYTES
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.values import from_column, sort_keys
 from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.shape import Column, ColumnRef, Kind, Projection, Shape
@@ -29,7 +30,6 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
-from crescando.query.execute.late_sort_keys import sort_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
 from crescando.query.logical.laziness import may_fail
@@ -37,6 +37,11 @@ from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.roles.protocol.requests import GroupsPage, ReadOutcome, ResultPage
 from crescando.roles.protocol.result_block import TupleBlock
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.query.execute.late_sort_keys import sort_column
+else:
+    lazy_import(globals(), "crescando.query.execute.late_sort_keys", "sort_column")
 
 _CLAUSE = "SELECT, HAVING or ORDER BY"
 

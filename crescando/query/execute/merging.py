@@ -1,7 +1,9 @@
 """Turns the operators of one query into the clauses of a read. `joins.query` extends this to joins."""
 
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.functions import Percentile
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import (
@@ -14,11 +16,15 @@ from crescando.expressions.expression import (
     call,
     references,
 )
-from crescando.query.execute.statistics import statistic
 from crescando.query.logical import plan, walk
 from crescando.query.logical.laziness import indexed_columns, may_fail
 from crescando.query.logical.obstacles import fraction_of
 from crescando.schema import TableSchema
+
+if TYPE_CHECKING:
+    from crescando.query.execute.statistics import statistic
+else:
+    lazy_import(globals(), "crescando.query.execute.statistics", "statistic")
 
 AGGREGATE_PREFIX = "aggregate_"
 """Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""

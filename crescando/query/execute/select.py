@@ -23,6 +23,7 @@ from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.merge import Finish, count_row_answer, rows_answer
 from crescando.client.futures.waiting import Steps
 from crescando.common.clock import perf_counter
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import Column, Kind, Shape, with_options
 from crescando.errors import TableChangedError
@@ -41,8 +42,6 @@ from crescando.expressions.parameters import placeholders
 from crescando.query.bind.binder import bind
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
-from crescando.query.execute.late_outputs import LateOutputs
-from crescando.query.execute.late_sort_keys import LateSortKeys
 from crescando.query.execute.merging import (
     Select,
 )
@@ -70,6 +69,11 @@ from crescando.types import Position
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.query.execute.late_outputs import LateOutputs
+    from crescando.query.execute.late_sort_keys import LateSortKeys
+else:
+    lazy_import(globals(), "crescando.query.execute.late_outputs", "LateOutputs")
+    lazy_import(globals(), "crescando.query.execute.late_sort_keys", "LateSortKeys")
 
 _LIMIT = Placeholder("\0limit")
 

@@ -9,19 +9,23 @@ from weakref import WeakKeyDictionary, ref
 
 from msgspec.structs import replace
 
-from crescando.catalog.datatypes.temporal.datetime_strings import date_order
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import Mutex
 from crescando.errors import PostgresError
 from crescando.sql.clock import ACTUAL, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.cursor import Cursor
-from crescando.sql.postgres import zones
 from crescando.sql.search_path import DEFAULT_SETTING, setting_of
 
 if TYPE_CHECKING:
+    from crescando.catalog.datatypes.temporal.datetime_strings import date_order
     from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.sql.postgres import zones
+else:
+    lazy_import(globals(), "crescando.catalog.datatypes.temporal.datetime_strings", "date_order")
+    lazy_import(globals(), "crescando.sql.postgres", "zones")
 
 
 class SetZone(NamedTuple):

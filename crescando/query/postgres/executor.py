@@ -4,6 +4,8 @@ A translation runs only on the definitions that it was made for. If one of them 
 no effect, and the statement is translated again.
 """
 
+from __future__ import annotations
+
 import re
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -12,7 +14,7 @@ from functools import partial
 from itertools import count, groupby
 from operator import attrgetter
 from threading import get_ident
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -23,6 +25,7 @@ from crescando.client.execution.outages import confirming
 from crescando.client.execution.params import copied
 from crescando.client.futures.waiting import DefaultTimeout
 from crescando.client.locks.deadlocks import for_caller
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import refuse_blocking
 from crescando.errors import (
     PostgresError,
@@ -32,21 +35,16 @@ from crescando.errors import (
 )
 from crescando.expressions.binder.template import Params
 from crescando.locking.queues import Wait
-from crescando.query.describe import ParameterTypes, given_types
-from crescando.query.description import Description
 from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import Executor
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
-from crescando.query.postgres.errors import classified
 from crescando.query.postgres.handles import Answered, SentWrite, Submitted, TranslatedHandle, driven
-from crescando.query.postgres.in_transaction import TransactionStatement
 from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
 from crescando.query.postgres.results import presented
-from crescando.query.postgres.settings import Setting
 from crescando.query.postgres.timeouts import (
     STATEMENT_TIMEOUT,
     TIMEOUTS,
@@ -64,12 +62,26 @@ from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
-from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.fields import oid_of
 from crescando.sql.postgres.statements import Translated
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.postgres.types import data_type_of
 from crescando.sql.search_path import TEMPORARY
+
+if TYPE_CHECKING:
+    from crescando.query.describe import ParameterTypes, given_types
+    from crescando.query.description import Description
+    from crescando.query.postgres.errors import classified
+    from crescando.query.postgres.in_transaction import TransactionStatement
+    from crescando.query.postgres.settings import Setting
+    from crescando.sql.postgres.diagnosis import Diagnosis
+else:
+    lazy_import(globals(), "crescando.query.describe", "given_types")
+    lazy_import(globals(), "crescando.query.description", "Description")
+    lazy_import(globals(), "crescando.query.postgres.errors", "classified")
+    lazy_import(globals(), "crescando.query.postgres.in_transaction", "TransactionStatement")
+    lazy_import(globals(), "crescando.query.postgres.settings", "Setting")
+    lazy_import(globals(), "crescando.sql.postgres.diagnosis", "Diagnosis")
 
 _TEMPORARY = re.compile(r"\b(?:temp|temporary|pg_temp)\b")
 _TRANSLATED = ("SELECT ", "INSERT ", "UPDATE ", "DELETE ", "select ", "insert ", "update ", "delete ")

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
@@ -11,17 +11,22 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, WriteHandle, _Handle
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future
 from crescando.errors import PostgresError, PredicateError, TableChangedError
 from crescando.query.execute.delegation import DelegatingHandle
 from crescando.query.execute.query_handle import QueryHandle
 from crescando.query.execute.running import PlannedFor, StatementHandle, StatementRun
-from crescando.query.postgres.errors import classified
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.sql.clock import Clock
 from crescando.sql.postgres.statements import Translated
+
+if TYPE_CHECKING:
+    from crescando.query.postgres.errors import classified
+else:
+    lazy_import(globals(), "crescando.query.postgres.errors", "classified")
 
 
 class Submitted(Struct):

@@ -8,14 +8,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import Future
 from crescando.errors import PostgresError, ReadCancelledError
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.sql.parser.cursor import Cursor
-from crescando.sql.postgres.settings import milliseconds
 
 if TYPE_CHECKING:
     from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.sql.postgres.settings import milliseconds
+else:
+    lazy_import(globals(), "crescando.sql.postgres.settings", "milliseconds")
 
 LOCK_TIMEOUT, STATEMENT_TIMEOUT = TIMEOUTS = ("lock_timeout", "statement_timeout")
 

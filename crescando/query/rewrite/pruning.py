@@ -4,9 +4,11 @@ The plan must come from `unsharing`, since its queries are changed in place.
 """
 
 from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.expressions.expression import Literal
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
@@ -19,9 +21,13 @@ from crescando.query.logical.features import (
 from crescando.query.logical.regularity import is_regular
 from crescando.query.logical.substitution import refresh, used_fields
 from crescando.query.logical.volatility import are_volatile, is_volatile
-from crescando.query.rewrite.branches import only_appends
 from crescando.query.rewrite.uniqueness import identify_rows, keeps_each_row
 from crescando.query.typer import Typing
+
+if TYPE_CHECKING:
+    from crescando.query.rewrite.branches import only_appends
+else:
+    lazy_import(globals(), "crescando.query.rewrite.branches", "only_appends")
 
 _PRUNABLE = ORDINARY_SELECT - {Feature.DISTINCT}
 """In a query with only these, an output that no clause uses matters only if it `_affects_rows`."""

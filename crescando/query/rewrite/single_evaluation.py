@@ -7,10 +7,11 @@ list before it sorts and limits the rows, so a stage chooses those first if the 
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import Call, Expr, Literal, call, identity_of
 from crescando.query.logical import plan, walk
@@ -31,7 +32,11 @@ from crescando.query.logical.volatility import (
     is_effect,
     is_volatile,
 )
-from crescando.query.rewrite.branches import skip_branches_beyond_limit
+
+if TYPE_CHECKING:
+    from crescando.query.rewrite.branches import skip_branches_beyond_limit
+else:
+    lazy_import(globals(), "crescando.query.rewrite.branches", "skip_branches_beyond_limit")
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})
 

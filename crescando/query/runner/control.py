@@ -17,16 +17,19 @@ from crescando.client.futures.waiting import Steps, block_all, checked_timeout
 from crescando.client.locks.catalog import UNLOCK_TIMEOUT_S
 from crescando.client.transactions.mode import Mode
 from crescando.client.transactions.retry import finish, retrying
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import ends_work, refuse_blocking
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
 from crescando.query.execute.running import COMPLETED, CommitHandle, StatementHandle, StatementRun
 from crescando.query.runner.queue import StatementQueue
-from crescando.query.set_constraints import set_constraints
 from crescando.sql.parser.control import Control
 
 if TYPE_CHECKING:
     from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.query.set_constraints import set_constraints
+else:
+    lazy_import(globals(), "crescando.query.set_constraints", "set_constraints")
 
 
 def _is_transaction(dispatcher: Dispatcher) -> TypeGuard[TransactionDispatcher]:

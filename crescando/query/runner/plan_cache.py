@@ -18,14 +18,13 @@ import msgspec
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.outages import confirming
 from crescando.client.locks.deadlocks import RUNNING
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions import plugins
 from crescando.errors import NotSupportedError, PredicateError, StatementError, TableChangedError
 from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import PlannedFor, StatementRun, verified
-from crescando.query.explain import Explain
-from crescando.query.for_update.query import LockingQuery
 from crescando.query.runner.planner import is_cut, plan_statement
 from crescando.roles.protocol.requests import ReadInterruptedError
 from crescando.sql.bound import Bound, Source, parsed_from
@@ -34,6 +33,11 @@ from crescando.sql.tree import Parsed
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.query.explain import Explain
+    from crescando.query.for_update.query import LockingQuery
+else:
+    lazy_import(globals(), "crescando.query.explain", "Explain")
+    lazy_import(globals(), "crescando.query.for_update.query", "LockingQuery")
 
 CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""

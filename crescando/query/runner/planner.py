@@ -6,17 +6,20 @@ from typing import TYPE_CHECKING, TypeGuard
 
 from crescando.catalog.source_refusals import require_faithful
 from crescando.catalog.sources import gap_warnings
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions import plugins
 from crescando.query.bind.binder import QueryBinder
 from crescando.query.cut import plan_select
 from crescando.query.execute.plans import PlanContext, SqlPlan
-from crescando.query.for_update.query import LockingQuery
 from crescando.sql.tree import DEFINITIONS, WRITES
 from crescando.sql.writing_with import WRITING_WITH
 
 if TYPE_CHECKING:
     from crescando.query.cut.plan import CutPlan
     from crescando.query.cut.shared_join import SharedJoin
+    from crescando.query.for_update.query import LockingQuery
+else:
+    lazy_import(globals(), "crescando.query.for_update.query", "LockingQuery")
 
 
 def plan_statement(context: PlanContext) -> SqlPlan:

@@ -4,35 +4,21 @@ import re
 from abc import ABC
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions import plugins
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import (
-    arrays,
-    branches,
-    functions,
-    locales,
-    meanings,
-    overloads,
-    rules,
-    sequences,
-    supplements,
-    values,
-    variadic,
-)
+from crescando.sql.postgres import functions, locales, meanings, overloads, rules, values
 from crescando.sql.postgres.bound_values import resolved
 from crescando.sql.postgres.expressions import without_text_cast
-from crescando.sql.postgres.families import datetimes, intervals
-from crescando.sql.postgres.json_groups import equality_key
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.sets import as_value, unnested
-from crescando.sql.postgres.settings import version_string
 from crescando.sql.postgres.source_calls import SourceCalls
 from crescando.sql.postgres.system import ClientFunction, needs_server
 from crescando.sql.postgres.types import (
@@ -49,6 +35,19 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.postgres.values import Value, converted, required, scalar
 from crescando.sql.tree import BUILT_IN, Node, binary, function, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import arrays, branches, sequences, supplements, variadic
+    from crescando.sql.postgres.families import datetimes, intervals
+    from crescando.sql.postgres.json_groups import equality_key
+    from crescando.sql.postgres.settings import version_string
+else:
+    lazy_import(
+        globals(), "crescando.sql.postgres", "arrays", "branches", "sequences", "supplements", "variadic"
+    )
+    lazy_import(globals(), "crescando.sql.postgres.families", "datetimes", "intervals")
+    lazy_import(globals(), "crescando.sql.postgres.json_groups", "equality_key")
+    lazy_import(globals(), "crescando.sql.postgres.settings", "version_string")
 
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
 """The usual functions of a `SystemCatalog`, for the error if there is none."""

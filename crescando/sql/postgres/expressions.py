@@ -1,29 +1,29 @@
 """Binds expressions: resolves their names and gives each its PostgreSQL type."""
 
+from __future__ import annotations
+
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from crescando.catalog.datatypes.collations import ASCII
 from crescando.catalog.sources import mirror_entries
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
 from crescando.sql.postgres import (
-    arrays,
-    branches,
     frame_types,
     locales,
-    long_lists,
     loose_constants,
     meanings,
     operators,
     overloads,
-    rows,
     rules,
     values,
 )
@@ -31,13 +31,9 @@ from crescando.sql.postgres.as_written import unnormalised_types, without_paddin
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
-from crescando.sql.postgres.quantifiers import quantified
 from crescando.sql.postgres.resolver import Resolver, missing_table
 from crescando.sql.postgres.scope import FIELD, BoundQuery, Scope, position_of, selected_from
 from crescando.sql.postgres.shared_draws import changes_sequence, is_volatile
-from crescando.sql.postgres.source_bodies import InlinedCall
-from crescando.sql.postgres.source_checks import SourceChecks
-from crescando.sql.postgres.source_domains import array_of, common_domain
 from crescando.sql.postgres.stages import reads_rows
 from crescando.sql.postgres.system import SystemCatalog
 from crescando.sql.postgres.types import (
@@ -55,6 +51,18 @@ from crescando.sql.postgres.user_types import cast_to_defined, declared_paramete
 from crescando.sql.postgres.values import NULL, Inputs, LiteralSlot, Value, converted, required, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, connected, identifier, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import arrays, branches, long_lists, rows
+    from crescando.sql.postgres.quantifiers import quantified
+    from crescando.sql.postgres.source_bodies import InlinedCall
+    from crescando.sql.postgres.source_checks import SourceChecks
+    from crescando.sql.postgres.source_domains import array_of, common_domain
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "arrays", "branches", "long_lists", "rows")
+    lazy_import(globals(), "crescando.sql.postgres.quantifiers", "quantified")
+    lazy_import(globals(), "crescando.sql.postgres.source_checks", "SourceChecks")
+    lazy_import(globals(), "crescando.sql.postgres.source_domains", "array_of", "common_domain")
 
 _LIKES = {"~~": "like", "~~*": "ilike", "!~~": "like", "!~~*": "ilike"}
 _ESCAPED = ("like_escape", 2)

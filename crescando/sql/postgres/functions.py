@@ -2,19 +2,14 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial, reduce
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions import OVERLOADS
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import (
-    meanings,
-    numerics,
-    operators,
-    overloads,
-    rules,
-    supplements,
-)
+from crescando.sql.postgres import meanings, numerics, operators, overloads, rules
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
     FLOAT4,
@@ -39,6 +34,11 @@ from crescando.sql.postgres.values import (
     unified,
 )
 from crescando.sql.tree import Node, binary, connected, function, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import supplements
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "supplements")
 
 _ALIASES = {
     "ceiling": "ceil",

@@ -4,19 +4,25 @@ import math
 from collections.abc import Callable
 from datetime import UTC
 from decimal import Decimal
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.datatypes import vardecimal
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import INT64_MAX, Numeral
 from crescando.sql.lexicon import STRING
-from crescando.sql.postgres import oids, zones
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import zones
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "zones")
 
 
 def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:

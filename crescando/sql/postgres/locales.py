@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from crescando.catalog.source_functions import BUILT_IN_SCHEMA
 from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings, unmarked
 from crescando.catalog.user_types import TYPE_ENTRY
-from crescando.compute.functions.formatting import KEYWORDS
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions.localized import OF_NUMBERS, OF_TIMES
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
@@ -25,6 +26,11 @@ from crescando.sql.postgres.types import TEXT, Type
 from crescando.sql.postgres.values import Value, converted, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, function, literal
+
+if TYPE_CHECKING:
+    from crescando.compute.functions import formatting
+else:
+    lazy_import(globals(), "crescando.compute.functions", "formatting")
 
 _SYMBOLS, _NAMES = re.compile("(?i)[LDG]"), re.compile("TM|tm")
 
@@ -95,7 +101,7 @@ def source_type_name(target: Node, names: Resolver, *, is_resolved: bool) -> Nod
         return target
     if target.db:
         schema = target.db
-    elif is_resolved or (not target.quoted and word in (*KEYWORDS, "double")):
+    elif is_resolved or (not target.quoted and word in (*formatting.KEYWORDS, "double")):
         schema = BUILT_IN_SCHEMA
     else:
         local = {

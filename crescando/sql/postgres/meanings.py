@@ -5,17 +5,23 @@ use keys, and some functions are replaced.
 """
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from crescando.catalog.datatypes.collations import LOOSE, UNICODE, Collation, collation_named
 from crescando.catalog.sources import AS_TEXT, COMPOSITE, INEXACT, NO_FIELDS, unmarked
-from crescando.compute.functions.regexes import SEARCHES
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.postgres.bound_values import Meaning, Strength, Value
 from crescando.sql.postgres.types import BYTEA, INT8, TEXT, UNKNOWN, Type, type_of
 from crescando.sql.tree import Node, binary, function, literal
+
+if TYPE_CHECKING:
+    from crescando.compute.functions import regexes
+else:
+    lazy_import(globals(), "crescando.compute.functions", "regexes")
 
 CITEXT, MONEY = "citext", "money"
 
@@ -225,7 +231,7 @@ def case_changed(name: str, node: Node, meaning: Meaning | None) -> Node:
 
 def called(operator: str, nodes: Sequence[Node], arguments: Sequence[Value]) -> Node:
     """Return a call of a function. A regular expression gets the classes and cases of its collation."""
-    if operator in SEARCHES and (meaning := common(arguments)) and rules_of(meaning).characters:
+    if operator in regexes.SEARCHES and (meaning := common(arguments)) and rules_of(meaning).characters:
         return function(f"collated_{operator}", *nodes[:2], literal(meaning.collation), *nodes[2:])
     return function(operator, *nodes)
 

@@ -9,16 +9,24 @@ from collections.abc import Callable
 from datetime import UTC, timedelta
 from decimal import Decimal
 from functools import partial
+from typing import TYPE_CHECKING
 
 from crescando.catalog.datatypes import uuids
 from crescando.catalog.datatypes.datetimes import EPOCH, microseconds
-from crescando.catalog.datatypes.temporal.datetime_strings import ISO
 from crescando.common.dates import dt
+from crescando.common.lazy import lazy_import
 from crescando.sql.clock import CLOCK
 from crescando.sql.constant import Numeral
-from crescando.sql.postgres import literals, oids, zones
+from crescando.sql.postgres import literals, oids
 from crescando.sql.postgres.types import Type
 from crescando.sql.tree import Node, literal
+
+if TYPE_CHECKING:
+    from crescando.catalog.datatypes.temporal.datetime_strings import ISO
+    from crescando.sql.postgres import zones
+else:
+    lazy_import(globals(), "crescando.catalog.datatypes.temporal.datetime_strings", "ISO")
+    lazy_import(globals(), "crescando.sql.postgres", "zones")
 
 Reader = Callable[[str], object]
 

@@ -3,21 +3,19 @@
 from collections.abc import Iterable, Sequence
 from functools import partial
 from operator import is_
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import field
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
-from crescando.sql.postgres import frame_types, meanings, row_addresses, rows, rules, sequences
+from crescando.sql.postgres import frame_types, meanings, row_addresses, rules
 from crescando.sql.postgres.any_case import respelled
 from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.functions import duration
-from crescando.sql.postgres.json_groups import equality_key, is_document, regrouped, set_operation
 from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.output_aliases import SelectScope
-from crescando.sql.postgres.presence import with_presence
-from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
     FIELD,
     PRESENT,
@@ -30,7 +28,6 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
-from crescando.sql.postgres.source_domains import common_domain
 from crescando.sql.postgres.sources import Sources, group_items, has_late_sets, renamed
 from crescando.sql.postgres.stages import (
     has_aggregate,
@@ -41,7 +38,6 @@ from crescando.sql.postgres.stages import (
     with_matching_keys,
 )
 from crescando.sql.postgres.ties import has_ties, with_ties
-from crescando.sql.postgres.traversal import Traversal
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN, Type
 from crescando.sql.postgres.values import (
     Value,
@@ -63,6 +59,19 @@ from crescando.sql.tree import (
     identifier,
     literal,
 )
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import json_groups, rows, sequences
+    from crescando.sql.postgres.presence import with_presence
+    from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
+    from crescando.sql.postgres.source_domains import common_domain
+    from crescando.sql.postgres.traversal import Traversal
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "json_groups", "rows", "sequences")
+    lazy_import(globals(), "crescando.sql.postgres.presence", "with_presence")
+    lazy_import(globals(), "crescando.sql.postgres.recursion", "in_dependency_order", "recursive_union")
+    lazy_import(globals(), "crescando.sql.postgres.source_domains", "common_domain")
+    lazy_import(globals(), "crescando.sql.postgres.traversal", "Traversal")
 
 UNNAMED = "?column?"
 
@@ -263,9 +272,11 @@ class SelectBinder(Sources):
                 )
                 is_expanded = is_expanded or scope.argument_mark > 0
                 return Node("select", expressions=select_list(final, () if is_expanded else stars), **clauses)
-            final = [replace(each, node=regrouped(each.node, documents, others)) for each in final]
+            final = [
+                replace(each, node=json_groups.regrouped(each.node, documents, others)) for each in final
+            ]
             late = {
-                x: regrouped(bound[x], documents, others)
+                x: json_groups.regrouped(bound[x], documents, others)
                 for x in ("distinct", "having", "windows", "qualify")
                 if x in bound
             }
@@ -286,8 +297,11 @@ class SelectBinder(Sources):
             bound["distinct"], query.is_distinct, query.keys = distinct, True, set(range(len(outputs)))
             if self.source:
                 self.source.keys(outputs)
-            if any(map(is_document, outputs)):
-                keys = [equality_key(x) if is_document(x) else literal(n) for n, x in enumerate(outputs, 1)]
+            if any(map(json_groups.is_document, outputs)):
+                keys = [
+                    json_groups.equality_key(x) if json_groups.is_document(x) else literal(n)
+                    for n, x in enumerate(outputs, 1)
+                ]
                 bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         if "where" in args:
             bound["where"] = self._row_filter(args["where"])
@@ -429,10 +443,10 @@ class SelectBinder(Sources):
 
     def _derived_key(self, value: Value, query: _Select, select: Node) -> Node | None:
         """Return the key for a duration or a ``jsonb`` value, unless the query needs the column itself."""
-        if not is_document(value):
+        if not json_groups.is_document(value):
             query.others.append(duration(value.node) or _node_of(value))
             return duration(value.node)
-        key = equality_key(value)
+        key = json_groups.equality_key(value)
         if (own := value.node.unnest()).key == "column":
             outputs = [_node_of(each) for each in query.outputs]
             is_correlated = any(is_same(own, each) for each in _columns_of_subqueries(outputs))
@@ -502,7 +516,7 @@ class SelectBinder(Sources):
             )
         return Node(
             "order",
-            expressions=regrouped(keys, query.documents, query.others)
+            expressions=json_groups.regrouped(keys, query.documents, query.others)
             if isinstance(query, _Select)
             else keys,
         )
@@ -650,5 +664,8 @@ def _combined(left: BoundQuery, operation: Node, right: BoundQuery, *, is_plain:
     )
     outputs = [_output(kinds[n], pair[0].name, pair) for n, pair in enumerate(pairs)]
     return _opaque(
-        tree if is_plain or not any(map(is_document, outputs)) else set_operation(tree, outputs), outputs
+        tree
+        if is_plain or not any(map(json_groups.is_document, outputs))
+        else json_groups.set_operation(tree, outputs),
+        outputs,
     )

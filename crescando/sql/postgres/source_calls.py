@@ -4,52 +4,56 @@ A body that is one expression becomes an expression of the caller, and any other
 bound with the caller's `used`, so the privileges on its tables are checked like the caller's own.
 """
 
+from __future__ import annotations
+
 import re
 from abc import ABC
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
 from crescando.catalog.source_functions import BUILT_IN_SCHEMA, Parameter, SourceFunction, functions_of
 from crescando.catalog.sources import generated_view
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando.sql import reader_values
 from crescando.sql.clock import CLOCK
-from crescando.sql.postgres import arrays, locales, meanings, rules, sequences
+from crescando.sql.postgres import locales, meanings, rules
 from crescando.sql.postgres.bound_values import Meaning, Strength
-from crescando.sql.postgres.branches import combines_rows
 from crescando.sql.postgres.expressions import ScalarBinder, without_text_cast
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.scope import BoundQuery, Scope, columns_of, numbered, select_list, selected_from
-from crescando.sql.postgres.sets import unnested
 from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
-from crescando.sql.postgres.source_bodies import (
-    InlinedCall,
-    OmittedFunctionError,
-    ParsedBody,
-    cannot_run,
-    is_variable,
-    parameter_names,
-    parse_body,
-    parse_default,
-)
-from crescando.sql.postgres.source_checks import parsed_type
-from crescando.sql.postgres.source_domains import UNTRACKED
-from crescando.sql.postgres.source_overloads import (
-    POLYMORPHIC,
-    Match,
-    best_overloads,
-)
 from crescando.sql.postgres.stages import SubqueryStage, children_of, is_lost, reads_rows, volatile_argument
 from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, assigned, cast, converted, range_checked, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import BINARY, BUILT_IN, QUERIES, Node, connected, function, literal
+
+if TYPE_CHECKING:
+    from crescando.sql import reader_values
+    from crescando.sql.postgres import arrays, sequences, source_bodies, source_domains, source_overloads
+    from crescando.sql.postgres.branches import combines_rows
+    from crescando.sql.postgres.sets import unnested
+    from crescando.sql.postgres.source_checks import parsed_type
+else:
+    lazy_import(globals(), "crescando.sql", "reader_values")
+    lazy_import(
+        globals(),
+        "crescando.sql.postgres",
+        "arrays",
+        "sequences",
+        "source_bodies",
+        "source_domains",
+        "source_overloads",
+    )
+    lazy_import(globals(), "crescando.sql.postgres.branches", "combines_rows")
+    lazy_import(globals(), "crescando.sql.postgres.sets", "unnested")
+    lazy_import(globals(), "crescando.sql.postgres.source_checks", "parsed_type")
 
 NESTED_CALLS_MAX = 200
 """The calls within one call of a statement, at any depth."""
@@ -91,7 +95,9 @@ class SourceCalls(ScalarBinder, ABC):
         arguments = self.listed([each for each in written if each.key != "star"])
         plain = Node("function", **node.args | {"expressions": node.expressions[: len(arguments)]})
         arguments = [replace(each, domain=source.domain_of(each)) for each in arguments]
-        matches = best_overloads(plain, arguments, by_schema, self._type_named, source.domain_named)
+        matches = source_overloads.best_overloads(
+            plain, arguments, by_schema, self._type_named, source.domain_named
+        )
         own = [each for each in matches if not each.function.is_built_in]
         if not matches or (len(overloads) > 1 and not self._is_exact(matches[0], arguments)):
             for each in arguments:  # An implicit cast can make another overload fit.
@@ -110,14 +116,14 @@ class SourceCalls(ScalarBinder, ABC):
         [match] = own
         source.call(match.function)
         if match.function.problem:
-            raise OmittedFunctionError(match.function, match.function.problem)
+            raise source_bodies.OmittedFunctionError(match.function, match.function.problem)
         if any(y for x, y in node.args.items() if x not in ("this", "expressions", "is_variadic")):
             raise PostgresError("42809", f"{node.this} is not an aggregate function")
         self.source_calls.add(node)
         completed = self._completed(match, arguments, node.start)
         return SourceCall(match.function, completed, match.polymorphic, node.start)
 
-    def _is_exact(self, match: Match, arguments: Sequence[Value]) -> bool:
+    def _is_exact(self, match: source_overloads.Match, arguments: Sequence[Value]) -> bool:
         wanted = [self._type_named(match.function.parameters[each].type_name) for each in match.positions]
         return [each.oid for each in wanted] == [each.type.oid for each in arguments]
 
@@ -134,7 +140,9 @@ class SourceCalls(ScalarBinder, ABC):
         name, *flags = map(without_text_cast, node.expressions)
         affected = [each for each in setters if name.key != "string" or name.value.lower() == each]
         if affected and node.this == "set_config":  # A local change would have to end with the call.
-            raise OmittedFunctionError(setters[affected[0]], f"set_config can change its SET {affected[0]}")
+            raise source_bodies.OmittedFunctionError(
+                setters[affected[0]], f"set_config can change its SET {affected[0]}"
+            )
         is_constant = name.key == "string" and all(each.key == "literal" for each in flags)
         if affected == ["search_path"] and is_constant:
             self.listed(node.expressions)
@@ -181,7 +189,7 @@ class SourceCalls(ScalarBinder, ABC):
             return RECORD
 
     def _converted(self, value: Value, type_name: str, polymorphic: Mapping[str, Type]) -> Value:
-        if type_name in POLYMORPHIC:
+        if type_name in source_overloads.POLYMORPHIC:
             if type_name not in polymorphic and value.type == UNKNOWN:
                 message = "could not determine polymorphic type because input has type unknown"
                 raise PostgresError("42804", message)
@@ -196,21 +204,23 @@ class SourceCalls(ScalarBinder, ABC):
 
     def _domain(self, type_name: str, arguments: Sequence[Value]) -> str:
         """Return the `Value.domain` of a parameter or result. A polymorphic one depends on the arguments."""
-        if type_name in POLYMORPHIC:
-            return UNTRACKED if any(each.domain for each in arguments) else ""
+        if type_name in source_overloads.POLYMORPHIC:
+            return source_domains.UNTRACKED if any(each.domain for each in arguments) else ""
         return self.source.domain_named(type_name) if self.source else ""
 
-    def _completed(self, match: Match, arguments: Sequence[Value], start: int) -> list[Value]:
+    def _completed(
+        self, match: source_overloads.Match, arguments: Sequence[Value], start: int
+    ) -> list[Value]:
         """Return the arguments in the order and with the types of the parameters, including the defaults."""
         called, found = match.function, []
         for index, parameter in enumerate(called.parameters):
             given = [x for x, position in zip(arguments, match.positions, strict=True) if position == index]
             kind = match.polymorphic.get(parameter.type_name) or self._type_named(parameter.type_name)
-            if kind == RECORD and parameter.type_name not in POLYMORPHIC:
+            if kind == RECORD and parameter.type_name not in source_overloads.POLYMORPHIC:
                 found.append(self._row_argument(called, parameter, given))
                 continue
             if not given:
-                default = parse_default(parameter.default, start)
+                default = source_bodies.parse_default(parameter.default, start)
                 with self._entered(called, (), default):
                     value = self.expression(default.tree)
             elif match.collects and index == len(called.parameters) - 1:
@@ -241,7 +251,9 @@ class SourceCalls(ScalarBinder, ABC):
     def _row_argument(self, called: SourceFunction, parameter: Parameter, given: Sequence[Value]) -> Value:
         """Accept the whole row of a table. Its columns need no conversion, and no single evaluation."""
         if not (table := self._row_type(parameter.type_name)):
-            raise OmittedFunctionError(called, f"it takes a value of type {parameter.type_name}")
+            raise source_bodies.OmittedFunctionError(
+                called, f"it takes a value of type {parameter.type_name}"
+            )
         fields = given[0].items if len(given) == 1 and given[0].type == RECORD else ()
         if [(x.node.key, x.name) for x in fields] != [("column", each) for each in table.column_names]:
             hint = f"Pass the whole row of {parameter.type_name}."
@@ -258,22 +270,22 @@ class SourceCalls(ScalarBinder, ABC):
 
     @contextmanager
     def _entered(
-        self, called: SourceFunction, arguments: Sequence[Value], body: ParsedBody
+        self, called: SourceFunction, arguments: Sequence[Value], body: source_bodies.ParsedBody
     ) -> Iterator[None]:
         """Let names mean what they do within the body, or a default, of a function."""
         if called in self._callers:
-            raise OmittedFunctionError(called, "it is recursive")
+            raise source_bodies.OmittedFunctionError(called, "it is recursive")
         self._n_nested = self._n_nested + 1 if self._callers else 0
         if self._n_nested > NESTED_CALLS_MAX:
             reason = f"it makes more than {NESTED_CALLS_MAX} calls of other functions"
-            raise OmittedFunctionError(self._callers[0], reason)
+            raise source_bodies.OmittedFunctionError(self._callers[0], reason)
         if any(each.key == "function" and each.this in sequences.NAMES for each in body.tree.walk()):
-            raise OmittedFunctionError(called, "it uses a sequence")
+            raise source_bodies.OmittedFunctionError(called, "it uses a sequence")
         self._charge(body.n_tokens)
         caller, clock = self.scope, CLOCK.get()
         saved = self.frame, self.body, self.collated, self._operands, self._callers
         root = self.scope = Scope(caller.without_names(), caller=caller)
-        self.frame, self._operands = InlinedCall(called, arguments, root), []
+        self.frame, self._operands = source_bodies.InlinedCall(called, arguments, root), []
         self.body, self.collated = body.tree, body.collated
         self._callers += (called,)
         assert self.source
@@ -287,11 +299,11 @@ class SourceCalls(ScalarBinder, ABC):
         try:
             CLOCK.set(clock)  # Before the block, a `KeyboardInterrupt` would leave it set.
             yield
-        except OmittedFunctionError, reader_values.UnexposedSettingError:
+        except source_bodies.OmittedFunctionError, reader_values.UnexposedSettingError:
             raise
         except PostgresError as error:
             if error.sqlstate.startswith(("0A", "3F", "42")):
-                raise cannot_run(called, error) from None
+                raise source_bodies.cannot_run(called, error) from None
             raise
         finally:
             CLOCK.set(outer)
@@ -299,12 +311,15 @@ class SourceCalls(ScalarBinder, ABC):
             self.scope, self.source.is_resolved, self.source.setters = caller, was_resolved, setters
         caller.has_draws |= root.has_draws
         if root.has_aggregate:  # The store would attribute it to the caller.
-            raise OmittedFunctionError(called, "it has an aggregate of its arguments alone")
+            raise source_bodies.OmittedFunctionError(called, "it has an aggregate of its arguments alone")
 
     def _result(self, call: SourceCall, index: int, value: Value) -> Value:
         """Convert an output of the body to its declared type. One that is stored as text stays so."""
         output = call.function.outputs[index]
-        is_foreign = output.type_name not in POLYMORPHIC and self._type_named(output.type_name) == RECORD
+        is_foreign = (
+            output.type_name not in source_overloads.POLYMORPHIC
+            and self._type_named(output.type_name) == RECORD
+        )
         if not (is_foreign and meanings.source_type(value)):
             kind = call.polymorphic.get(output.type_name) or self._type_named(output.type_name)
             if self.source:
@@ -314,7 +329,7 @@ class SourceCalls(ScalarBinder, ABC):
             value = self._converted(value, output.type_name, call.polymorphic)
         return _computed(value, output.name)
 
-    def _query(self, call: SourceCall, body: ParsedBody) -> tuple[Node, list[Value]]:
+    def _query(self, call: SourceCall, body: source_bodies.ParsedBody) -> tuple[Node, list[Value]]:
         """Bind a body as a query with the declared columns. Only that of a set has several rows."""
         called, tree = call.function, body.tree
         is_expression = body.expression or (called.returns_row and not tree.args.get("from_"))
@@ -365,7 +380,7 @@ class SourceCalls(ScalarBinder, ABC):
 
     def source_value(self, call: SourceCall) -> Value:
         """Bind a call in an expression."""
-        called, body = call.function, parse_body(call.function, call.start)
+        called, body = call.function, source_bodies.parse_body(call.function, call.start)
         is_scalar = not (called.returns_set or called.returns_row)
         expression = body.expression if is_scalar else None
         if expression and (combines_rows(expression) or self._calls_set(expression.walk(_is_query))):
@@ -374,7 +389,10 @@ class SourceCalls(ScalarBinder, ABC):
         arguments = list(map(drawn_once, call.arguments))
         staged = [
             (has_subquery and _can_be_captured(each.node))
-            or (body.count_uses(parameter_names(called, n)) > 1 and _size(each.node) > _COPIED_NODES_MAX)
+            or (
+                body.count_uses(source_bodies.parameter_names(called, n)) > 1
+                and _size(each.node) > _COPIED_NODES_MAX
+            )
             for n, each in enumerate(arguments)
         ]
         if has_subquery or any(staged):
@@ -401,7 +419,9 @@ class SourceCalls(ScalarBinder, ABC):
         domain = "" if called.returns_row else self._domain(called.outputs[0].type_name, call.arguments)
         return replace(value, name=called.name, is_name_weak=False, meaning=meaning, domain=domain)
 
-    def _body_values(self, call: SourceCall, body: ParsedBody, expression: Node | None) -> list[Value]:
+    def _body_values(
+        self, call: SourceCall, body: source_bodies.ParsedBody, expression: Node | None
+    ) -> list[Value]:
         """Bind a body as one value, a set as an array, or a row as its fields and a flag for having one."""
         called, n_draws = call.function, self.n_draws
         if expression:
@@ -423,7 +443,9 @@ class SourceCalls(ScalarBinder, ABC):
         is_repeated = called.returns_row or any(each.labels for each in self.scope.levels())
         subqueries = filter(_is_query, values[0].node.parts())
         if is_repeated and self.n_draws > n_draws and any(map(is_volatile, subqueries)):
-            raise OmittedFunctionError(called, "its query is volatile, so it can be called only in FROM")
+            raise source_bodies.OmittedFunctionError(
+                called, "its query is volatile, so it can be called only in FROM"
+            )
         return values
 
     def _marked(self, argument: Value, called: SourceFunction) -> Value:
@@ -450,7 +472,9 @@ class SourceCalls(ScalarBinder, ABC):
         stage = SubqueryStage(f"arguments {level}")
         staged = [_can_be_captured(each.node) or is_volatile(each.node) for each in call.arguments]
         inner = [_from_stage(x, stage) if y else x for x, y in zip(call.arguments, staged, strict=True)]
-        tree, outputs = self._query(call._replace(arguments=inner), parse_body(called, call.start))
+        tree, outputs = self._query(
+            call._replace(arguments=inner), source_bodies.parse_body(called, call.start)
+        )
         columns = numbered(outputs)
         outputs = [replace(each, name=each.name or alias) for each in columns]
         if has_ordinality:
@@ -459,7 +483,7 @@ class SourceCalls(ScalarBinder, ABC):
         result = selected_from(tree, columns, outputs)
         are_present = _none_is_null(inner) if called.is_strict else None
         rows = result.args["from_"].this
-        if any(map(is_variable, inner)):
+        if any(map(source_bodies.is_variable, inner)):
             rows = Node("lateral", this=Node("subquery", this=tree), alias=rows.args["alias"])
         # A function that returns no set has one row in any case, which is null if its query has none.
         if any(staged) or not called.returns_set:
@@ -470,13 +494,13 @@ class SourceCalls(ScalarBinder, ABC):
         elif are_present:
             result.args["where"] = Node("where", this=are_present)
         item = Node("subquery", this=result)
-        is_correlated = any(map(is_variable, call.arguments))
+        is_correlated = any(map(source_bodies.is_variable, call.arguments))
         return Node("lateral", call.start, this=item) if is_correlated else item, outputs
 
     def check_function(self, called: SourceFunction) -> None:
         """Raise the error of a call whose arguments are columns. A polymorphic body can only be parsed."""
-        body = parse_body(called)
-        if any(each.type_name in POLYMORPHIC for each in called.parameters):
+        body = source_bodies.parse_body(called)
+        if any(each.type_name in source_overloads.POLYMORPHIC for each in called.parameters):
             return
         kinds = [self._type_named(each.type_name) for each in called.parameters]
         self.scope = Scope(is_query=True)
@@ -485,7 +509,7 @@ class SourceCalls(ScalarBinder, ABC):
             if kinds[index] == RECORD and (table := self._row_type(parameter.type_name)):
                 self.scope.add(f"row {index}", columns_of(table, self.collation))
                 columns[index] = self.scope.row(f"row {index}", 0)
-        match = Match(called, list(range(len(columns))), False, {})
+        match = source_overloads.Match(called, list(range(len(columns))), False, {})
         self._query(SourceCall(called, self._completed(match, columns, 0), {}, 0), body)
 
 

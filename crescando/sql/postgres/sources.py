@@ -3,31 +3,23 @@
 from abc import ABC
 from collections.abc import Sequence
 from itertools import groupby
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA
 from crescando.catalog.sources import READERS_ZONE, generated_view, is_partitioned, source_key
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import (
-    frame_types,
-    functions,
-    json_records,
-    locales,
-    meanings,
-    operators,
-    rows,
-    rules,
-)
+from crescando.sql.postgres import frame_types, functions, locales, meanings, operators, rules
 from crescando.sql.postgres.calls import CallBinder
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import missing_relation, missing_table
-from crescando.sql.postgres.sampling import sampled
 from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
@@ -36,15 +28,25 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
-from crescando.sql.postgres.sequences import sequence_row
 from crescando.sql.postgres.sets import as_value, ordinals, unnested
-from crescando.sql.postgres.source_checks import check_settings_read
-from crescando.sql.postgres.source_domains import common_domain
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, materialized, scalar, unified
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import json_records, rows
+    from crescando.sql.postgres.sampling import sampled
+    from crescando.sql.postgres.sequences import sequence_row
+    from crescando.sql.postgres.source_checks import check_settings_read
+    from crescando.sql.postgres.source_domains import common_domain
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "json_records", "rows")
+    lazy_import(globals(), "crescando.sql.postgres.sampling", "sampled")
+    lazy_import(globals(), "crescando.sql.postgres.sequences", "sequence_row")
+    lazy_import(globals(), "crescando.sql.postgres.source_checks", "check_settings_read")
+    lazy_import(globals(), "crescando.sql.postgres.source_domains", "common_domain")
 
 
 class Sources(CallBinder, ABC):

@@ -3,13 +3,13 @@
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.datatypes.temporal.units import DAY
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.sql.aggregates import ARRAY_OF_ROWS, SIGNATURES
 from crescando.sql.postgres.bound_values import is_draw, is_same
-from crescando.sql.postgres.families import intervals
 from crescando.sql.postgres.scope import Scope
 from crescando.sql.postgres.shared_draws import changes_sequence, is_shared, is_volatile, shared_draws
 from crescando.sql.tree import (
@@ -25,6 +25,11 @@ from crescando.sql.tree import (
     literal,
     table_alias,
 )
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.families import intervals
+else:
+    lazy_import(globals(), "crescando.sql.postgres.families", "intervals")
 
 _LABEL = "earlier stage"
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -11,6 +11,7 @@ from crescando.catalog.names import SCHEMA_ENTRY, SOURCE_CAVEATS
 from crescando.catalog.source_objects import Caveats
 from crescando.catalog.source_refusals import refusal
 from crescando.catalog.sources import READERS_ZONE, gap_warnings
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions import plugins
 from crescando.errors import PostgresError
 from crescando.schema import DataType, TableSchema, sources_of
@@ -19,14 +20,12 @@ from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres import frame_types, locales
-from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.oids import ELEMENTS, JSON, JSONB, UUID, built_in
 from crescando.sql.postgres.other_types import resolve_other_types
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.scope import FIELD, BoundQuery
-from crescando.sql.postgres.source_settings import types_within
 from crescando.sql.postgres.statement_binder import StatementBinder
 from crescando.sql.postgres.system import SESSION_KEY, SystemCatalog, needs_server
 from crescando.sql.postgres.templates import TreeTemplate
@@ -35,8 +34,16 @@ from crescando.sql.postgres.user_types import names_unread_type
 from crescando.sql.postgres.values import Derivation, Value, named, scalar
 from crescando.sql.routines import SystemSession
 from crescando.sql.tree import SET_OPERATIONS, Node
-from crescando.sql.view_locks import has_locking_view
 from crescando.sql.writing_with import WRITING_WITH, without_with, writes_in_with
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.ddl import bind_definition
+    from crescando.sql.postgres.source_settings import types_within
+    from crescando.sql.view_locks import has_locking_view
+else:
+    lazy_import(globals(), "crescando.sql.postgres.ddl", "bind_definition")
+    lazy_import(globals(), "crescando.sql.postgres.source_settings", "types_within")
+    lazy_import(globals(), "crescando.sql.view_locks", "has_locking_view")
 
 _WRITES = ("insert", "update", "delete", "merge")
 # fmt: off

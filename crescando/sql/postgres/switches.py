@@ -8,12 +8,18 @@ so each combination of the switches' values gets a plan without them.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from crescando.common.lazy import lazy_import
 from crescando.sql.bound import Bound
-from crescando.sql.postgres.branches import combines_rows
-from crescando.sql.postgres.known_values import Inexact, known_value
 from crescando.sql.tree import Node, Parsed, connected, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.branches import combines_rows
+    from crescando.sql.postgres.known_values import Inexact, known_value
+else:
+    lazy_import(globals(), "crescando.sql.postgres.branches", "combines_rows")
+    lazy_import(globals(), "crescando.sql.postgres.known_values", "Inexact", "known_value")
 
 FORMS_MAX = 32
 """The plans of one query. Further combinations share the one with all its switches."""

@@ -3,15 +3,16 @@
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from crescando.catalog.sources import is_copying
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, parsed_from
 from crescando.sql.clock import CLOCK
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX
-from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
 from crescando.sql.postgres.interval_units import misread_units
 from crescando.sql.postgres.respelling import bound_in_any_case
 from crescando.sql.postgres.statements import Statement, Translated
@@ -20,6 +21,11 @@ from crescando.sql.postgres.templates import TreeTemplate
 from crescando.sql.postgres.variants import SplitStatement, Variant
 from crescando.sql.recent import RecentCache
 from crescando.sql.tree import Parsed
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
+else:
+    lazy_import(globals(), "crescando.sql.postgres.diagnosis", "Diagnosis", "concerns_value")
 
 CACHED_MAX = 1024
 """The number of translations in each cache."""

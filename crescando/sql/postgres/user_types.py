@@ -1,15 +1,15 @@
 """Resolves the names of enums and domains, and binds casts to them."""
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from msgspec.structs import replace
 
 from crescando.catalog.user_types import OIDS, Domain
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres.defaults import parse_stored
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.meanings import MONEY
 from crescando.sql.postgres.resolver import Resolver
@@ -17,6 +17,11 @@ from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import NULL, Value, explicitly, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, connected, function, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.defaults import parse_stored
+else:
+    lazy_import(globals(), "crescando.sql.postgres.defaults", "parse_stored")
 
 
 class Lookup(Protocol):

@@ -3,11 +3,12 @@
 import typing
 from collections.abc import Sequence
 from functools import cache, partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
 from crescando.catalog.datatypes.registry import PRECISION_MAX
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions.registry import IMPLICIT, OVERLOADS, Function, Overload
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
@@ -20,7 +21,6 @@ from crescando.sql.postgres.bound_values import rendered as rendered
 from crescando.sql.postgres.bound_values import resolved as resolved
 from crescando.sql.postgres.inputs import DESCRIBED
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import (
     BOOL,
@@ -40,6 +40,11 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.tree import Node, binary, function
 from crescando.sql.tree import literal as constant
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import routines
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "routines")
 
 _ASSIGNABLE = {("timestamp", "time"), ("timestamptz", "time"), ("interval", "time"), ("time", "interval")}
 """The assignments between categories."""
@@ -77,7 +82,7 @@ def cast(node: Node, kind: Type) -> Value:
 
 def routine(name: str, *arguments: Value, result: Type | None = None) -> Value:
     """Call one of `ROUTINES`. `result` replaces its result type with one that has the same text form."""
-    entry = ROUTINES[name]
+    entry = routines.ROUTINES[name]
     kind = result or entry.result
     return Value(entry.node(name, [scalar(each).node for each in arguments], kind), kind)
 
@@ -241,7 +246,7 @@ def converted(value: Value, kind: Type) -> Value:
         return Value(binary(value.node, "<>", constant(0)), BOOL)
     if (
         (source.category == "string" or pair == ("json", "json"))
-        and f"{kind.name} input" in ROUTINES
+        and f"{kind.name} input" in routines.ROUTINES
         and not kind.length
     ):
         return routine(f"{kind.name} input", value, result=kind)

@@ -1,23 +1,25 @@
 """Binds INSERT, UPDATE and DELETE."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
 from crescando.catalog.constraints import Unique
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
-from crescando.sql.postgres import as_written, literals, xmax
+from crescando.sql.postgres import as_written, literals
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.loose_constants import adapted
 from crescando.sql.postgres.operators import predicate
-from crescando.sql.postgres.presence import with_presence
 from crescando.sql.postgres.queries import SelectBinder
 from crescando.sql.postgres.reader import PostgresParser
 from crescando.sql.postgres.resolver import missing_column
@@ -32,6 +34,13 @@ from crescando.sql.postgres.types import INT8, TEXT, UNKNOWN, type_of
 from crescando.sql.postgres.values import Value, assigned, required, resolved, scalar
 from crescando.sql.printer import printed
 from crescando.sql.tree import Node, identifier, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import xmax
+    from crescando.sql.postgres.presence import with_presence
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "xmax")
+    lazy_import(globals(), "crescando.sql.postgres.presence", "with_presence")
 
 _DEFAULT = Value(Node("default"), UNKNOWN)
 _CELL = re.compile(rf"[nN]?({STRING})|(-?[0-9.]++)|(\w++)")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.waiting import Steps, wait
+from crescando.common.lazy import lazy_import
 from crescando.compute.guard import call_with
 from crescando.errors import (
     PluginError,
@@ -20,8 +21,6 @@ from crescando.expressions.display import as_sql
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.query.execute.joins.columns import JoinColumn
 from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
-from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import (
     EXPLAINING,
     ParamValues,
@@ -35,7 +34,12 @@ from crescando.types import FULL_RING
 if TYPE_CHECKING:
     from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
     from crescando.query.execute.joins.distributed.distributor import Plan
+    from crescando.query.execute.joins.reader import Reader
+    from crescando.query.execute.joins.statistics import JoinStatistics
     from crescando.query.execute.joins.tree import Branch
+else:
+    lazy_import(globals(), "crescando.query.execute.joins.reader", "Reader")
+    lazy_import(globals(), "crescando.query.execute.joins.statistics", "JoinStatistics")
 
 FALLBACK_ERRORS = (
     UnshareableError,

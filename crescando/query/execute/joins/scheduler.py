@@ -9,13 +9,15 @@ cannot answer runs in DuckDB.
 Benchmark for the thresholds: ``bench-joins``.
 """
 
+from __future__ import annotations
+
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -26,19 +28,27 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import WorkerPool
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future, Mutex
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.query.execute.joins.plan import FALLBACK_ERRORS
-from crescando.query.execute.joins.query import UnshareableError
-from crescando.query.execute.joins.reader import Reader
-from crescando.query.execute.joins.rounds import JoinRound, JoinStatement
-from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING
+
+if TYPE_CHECKING:
+    from crescando.query.execute.joins import query
+    from crescando.query.execute.joins.reader import Reader
+    from crescando.query.execute.joins.rounds import JoinRound, JoinStatement
+    from crescando.query.execute.joins.statistics import JoinStatistics
+else:
+    lazy_import(globals(), "crescando.query.execute.joins", "query")
+    lazy_import(globals(), "crescando.query.execute.joins.reader", "Reader")
+    lazy_import(globals(), "crescando.query.execute.joins.rounds", "JoinRound")
+    lazy_import(globals(), "crescando.query.execute.joins.statistics", "JoinStatistics")
 
 ROUND_MAX = 256
 """The most statements in one round."""
@@ -194,7 +204,7 @@ class JoinScheduler:
         bound, parameters, finish = template.bind(statement.values, sizes)
         local = bound.local_ranges(parameters) if reader.backend.is_partitioned else ()
         if not local and self._statistics.needs_copies(reader, bound):
-            raise UnshareableError
+            raise query.UnshareableError
         shape = bound.plan.shape
         ranges = local or (bound.ranges(parameters) if reader.backend.is_partitioned else (FULL_RING,))
         request = Request(shape, parameters, ranges, schema=template.schemas[shape.table])
