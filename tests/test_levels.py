@@ -8,7 +8,7 @@ from crescando.errors import RemoteProtocolError
 from crescando.levels import LEVEL, PREVIOUS_LEVEL, VERSION, client_refusal, node_refusal
 from crescando.routing import BaseConfig
 from crescando.routing.store import decode_config, found_config
-from crescando.transport.handshake import Who, decode_handshake, encode_handshake, explained_refusal
+from crescando.transport.handshake import Who, decode_handshake, encode_handshake
 
 
 class Everywhere(BaseConfig, frozen=True):
@@ -52,10 +52,7 @@ def test_a_client_uses_its_own_level_and_the_next_one():
     assert "upgrade the client" in client_refusal(LEVEL + 2)
 
 
-def test_an_earlier_protocol_is_refused_by_name_in_both_directions():
+def test_an_earlier_protocol_is_refused_by_name():
     expected = f"crescando 0.6.0 cannot work with {VERSION}; upgrade the older side"
     with pytest.raises(RemoteProtocolError, match=expected):
         decode_handshake(Who, encode_handshake(Who(9, "crescando")))
-    stated = "received protocol version 10, expected 9; run the same crescando version on both sides"
-    assert expected in explained_refusal(stated)
-    assert explained_refusal("a process cannot connect to itself") == "a process cannot connect to itself"

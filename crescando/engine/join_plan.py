@@ -126,10 +126,13 @@ class JoinPlan:
         self.can_be_pruned = not any(carries_positions(self.schemas[x.table]) for x in self.remote_partitions)
 
     def _add_copies(self) -> None:
-        for source in (each.source for each in self.relations if isinstance(each.source, Copied)):
-            is_supplied = source.table >= COPY_IDS and source.table in self.shape.copies and source.columns
-            if not is_supplied or self.schemas.setdefault(source.table, source.schema) != source.schema:
-                raise StatementError("the copies of a join do not match its tables")
+        sources = [each.source for each in self.relations if isinstance(each.source, Copied)]
+        if {each.table for each in sources} != set(self.shape.copies):
+            raise StatementError("the copies of a join do not match its tables")
+        for source in sources:
+            is_valid = source.table >= COPY_IDS and source.columns
+            if not is_valid or self.schemas.setdefault(source.table, source.schema) != source.schema:
+                raise StatementError("a copy of a join is malformed")
 
     def has_whole_groups(self, scope: Scope, parameters: tuple[Any, ...]) -> bool:
         """See `ShapePlan.has_whole_groups`."""

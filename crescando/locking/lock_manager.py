@@ -113,9 +113,9 @@ class LockManager:
 
     # Inputs.
 
-    def on_resume(self, client: ProcessId, *, is_old: bool) -> None:
+    def on_resume(self, client: ProcessId) -> None:
         """Record that a client follows this leader. If it takes locks, its report has come first."""
-        self._recovery.on_resume(client, is_old=is_old)
+        self._recovery.on_resume(client)
         if self.is_recovering:
             self.wake_at_s = -inf
 

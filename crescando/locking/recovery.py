@@ -34,10 +34,8 @@ class Recovery:
         self._unseen: set[ProcessId] = set()
         self._rejected: set[ProcessId] = set()
 
-    def on_resume(self, client: ProcessId, *, is_old: bool) -> None:
+    def on_resume(self, client: ProcessId) -> None:
         """Record that a client has no report to send, unless the manager has asked for another."""
-        if is_old:
-            self._unseen.add(client)
         if self.is_active:
             self._resumed.add(client)
 

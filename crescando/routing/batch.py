@@ -56,7 +56,7 @@ HEADER_BYTES = 64
 def spanning(table: int) -> int:
     """Return the `Message.table` of a commit that writes a table, and has read tables on other processes.
 
-    The function is its own inverse. Only clients of a `TableConfig` use it, from level 11 on.
+    The function is its own inverse. Only clients of a `TableConfig` use it.
     """
     return -2 - table
 

@@ -171,10 +171,7 @@ class Roster(Struct, frozen=True, array_like=True):
 
 
 def token_of(random_name: str) -> str:
-    """Return the token of a process of this release.
-
-    It includes the level, because a leader of version 0.7.0 passes tokens on but drops appended fields.
-    """
+    """Return the token of a process of this release, from which `NodeRecord.level` is read."""
     return f"{LEVEL}:{random_name}"
 
 

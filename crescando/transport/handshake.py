@@ -4,7 +4,6 @@
 """
 
 import hashlib
-import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -194,7 +193,7 @@ def decode_handshake[W: (Hello, Welcome, Refuse, Who, Here)](kind: type[W], body
         if kind is not Refuse:
             version = _VERSION_DECODER.decode(body).protocol
             if version != PROTOCOL:
-                raise RemoteProtocolError(_protocol_mismatch(version, PROTOCOL))
+                raise RemoteProtocolError(_protocol_mismatch(version))
         message = _DECODERS[kind].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         fault = str(error)[:REASON_CHARACTERS_MAX]
@@ -206,17 +205,10 @@ def decode_handshake[W: (Hello, Welcome, Refuse, Who, Here)](kind: type[W], body
     return message
 
 
-def explained_refusal(reason: str) -> str:
-    """Return a peer's reason for a refusal. An earlier release names only the numbers of two protocols."""
-    found = re.match(rf"{OTHER_PROTOCOL} {PROTOCOL}, expected (\d{{1,4}}); ", reason)
-    return reason if found is None else _protocol_mismatch(PROTOCOL, int(found[1]))
-
-
-def _protocol_mismatch(received: int, expected: int) -> str:
-    other = expected if received == PROTOCOL else received
-    release = f"crescando {release_of(other)}" if other < PROTOCOL else "an unknown release"
+def _protocol_mismatch(received: int) -> str:
+    release = f"crescando {release_of(received)}" if received < PROTOCOL else "an unknown release"
     return (
-        f"{OTHER_PROTOCOL} {received}, expected {expected}: {release} cannot work with {VERSION}; upgrade "
+        f"{OTHER_PROTOCOL} {received}, expected {PROTOCOL}: {release} cannot work with {VERSION}; upgrade "
         "the older side, and if that is a cluster, stop all its hosts first"
     )
 

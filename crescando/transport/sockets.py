@@ -56,7 +56,6 @@ from crescando.transport.handshake import (
     Who,
     decode_handshake,
     encode_handshake,
-    explained_refusal,
     format_address,
     identity_mismatch,
     plugin_mismatch,
@@ -647,7 +646,7 @@ class SocketTransport(NetworkTransport):
         if refusal.is_crossed and link.dialled is not None and link.channel is None:
             # The peer's dial will satisfy this request; the timer bounds the wait.
             self._dials[link.dialled].link = link.pair = None
-        reason = explained_refusal(refusal.reason[:REASON_CHARACTERS_MAX])
+        reason = refusal.reason[:REASON_CHARACTERS_MAX]
         shown = reason if reason.isprintable() else ascii(reason)
         link.connection.close(
             f"{REFUSED}: {shown}",

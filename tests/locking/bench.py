@@ -52,7 +52,7 @@ class Bench:
 
     def report(self, client, message):
         self.manager.on_report(client, message, self.now_s)
-        self.manager.on_resume(client, is_old=False)
+        self.manager.on_resume(client)
         return self.flush()
 
     def send(self, client, *items):

@@ -1,7 +1,7 @@
 """Questions to the transaction that has fenced a table, in whichever client it runs.
 
 A fence is part of the catalog, so it can describe rows only roughly. Its holder knows them exactly. A holder
-that does not answer, such as a client of the previous release, is assumed to need all of its fence.
+that does not answer is assumed to need all of its fence.
 """
 
 from collections.abc import Callable, Sequence

@@ -293,10 +293,10 @@ class JoinShape(Shape, frozen=True, array_like=True):
     tables : tuple of int
         The ids of its tables in the catalog. If a copy drives the join, `table` is any of them.
     copies : tuple of int
-        The tables that the client supplies: `relations.Copied` ones, or stored ones before level 11. The
-        parameters end with two for each. A copy that storage may keep has an integer token, and its
-        `relations.encode_copy`, or None if that has been sent before. A copy for one read has a float
-        instead of the token: the share of its source's rows that it contains, which guides the join order.
+        The ids of the `relations.Copied` tables, which the client supplies. The parameters end with two for
+        each. A copy that storage may keep has an integer token, and its `relations.encode_copy`, or None if
+        that has been sent before. A copy for one read has a float instead of the token: the share of its
+        source's rows that it contains, which guides the join order.
     floats : bool
         Whether it may read any later state until it is answered, since no other request depends on its
         position. Its result reports the position that it has read.

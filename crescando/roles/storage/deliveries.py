@@ -130,7 +130,7 @@ class DeliveryDecoder:
 
     def _lacks_tables(self, shape: Shape) -> bool:
         """Return whether a join would read a table that is empty here, because other processes store it."""
-        return type(shape) is JoinShape and not self._absent.intersection(shape.tables) <= set(shape.copies)
+        return type(shape) is JoinShape and not self._absent.isdisjoint(shape.tables)
 
     def _broken_rule(self, shape: Shape, *, in_commit: bool = False) -> tuple[str, str] | None:
         """Return the kind and message of the failure if the rules of its table forbid a write."""

@@ -141,8 +141,6 @@ class RouterLog[C: Config]:
 
     def install(self, instance: int, snapshot: RouterSnapshot) -> None:
         """Replace this state with a snapshot taken after `instance`. All outboxes start closed."""
-        roster = self.mseq.roster
         self.mseq, self.window = restore(snapshot, self._config_type, SendWindow(self._limits.lag_bytes))
-        self.mseq.roster = self.mseq.roster or roster  # Version 0.7.0 omits the first one.
         self._backlog = Backlog()
         self._refused.begin(instance + 1)

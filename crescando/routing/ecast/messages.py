@@ -36,7 +36,7 @@ class RouterHello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 
     epoch: int = 0
     version: str = ""
-    """That of the sender's release; version 0.7.0 states none."""
+    """That of the sender's release. A client that states none is of 0.7.0, and is refused."""
 
 
 class RouterWelcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):

@@ -391,7 +391,7 @@ class Router[C: Config]:
         if message.ballot != self._lead_ballot or peer not in self._connected:
             return
         if self.locks is not None and peer.role == "client":
-            self.locks.manager.on_resume(peer, is_old=not self._connected[peer])
+            self.locks.manager.on_resume(peer)
         outbox = self.window.outbox(peer)
         if outbox.is_open:
             # A repeated Resume. Its position is stale, but it may carry a confirmation that is not sent
@@ -477,7 +477,9 @@ class Router[C: Config]:
         return self._credit_for[1]
 
     def _welcome(self, peer: ProcessId) -> None:
-        if peer in self.log.mseq.departed:
+        # A process submits nothing before its welcome, so an unsupported client can never write.
+        is_unsupported = peer.role == "client" and self._connected.get(peer) == ""
+        if is_unsupported or peer in self.log.mseq.departed:
             self._expel(peer)
             return
         learned = self._taken(peer) if self._is_leading else self.log.mseq.learned_of(peer)

@@ -4,7 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.compute.statement.relations import (
+    COPY_IDS,
     NO_JOINS,
+    Copied,
     Relation,
     RelationJoin,
     Stored,
@@ -41,6 +43,11 @@ def shape_of(join=JOIN, **changes):
     return replace(JoinShape(Kind.READ, 1, 0, aggregates=count, relation=relation, tables=(1,)), **changes)
 
 
+def with_copy():
+    copied = replace(INNER, source=Copied(COPY_IDS, 0, ((0, INT), (1, STRING))))
+    return shape_of(replace(JOIN, relation=copied), copies=(COPY_IDS,))
+
+
 def run(engine, shape, *parameters):
     (results,) = engine.execute(
         [Operation(1, SENDER, 1, Shape.decode(shape.encode()), parameters, (FULL_RING,))]
@@ -61,7 +68,7 @@ def filled(engine):
 
 def test_a_join_reads_the_table_or_its_copy():
     engine, copy = filled(ScanEngine()), encode_copy([0], [column_of(INT, [2, 2, 3, 3, 9])])
-    answers = run(engine, shape_of()), run(engine, shape_of(copies=(1,)), 7, copy)
+    answers = run(engine, shape_of()), run(engine, with_copy(), 7, copy)
 
     assert [each.partials[0].states[0].digit.tolist() for each in answers] == [[3], [4]]
 
@@ -85,12 +92,14 @@ def test_a_join_reads_the_table_or_its_copy():
             ("x",),
             "invalid",
         ),
-        (shape_of(copies=(1,)), (), "invalid"),
-        (shape_of(copies=(1,)), (7, None), "COPY_MISSING"),
-        (shape_of(copies=(1,)), (7, b"\x90"), "invalid"),
-        (shape_of(copies=(1,)), (7, 8), "invalid"),
-        (shape_of(copies=(1,)), (7, encode_copy([1], [column_of(INT, [1])])), "invalid"),
-        (shape_of(copies=(1,)), (7, encode_copy([1], [column_of(STRING, ["a"])])), "COPY_MISSING"),
+        (shape_of(copies=(1,)), (7, encode_copy([0], [column_of(INT, [1])])), "invalid"),
+        (replace(with_copy(), copies=()), (), "invalid"),
+        (with_copy(), (), "invalid"),
+        (with_copy(), (7, None), "COPY_MISSING"),
+        (with_copy(), (7, b"\x90"), "invalid"),
+        (with_copy(), (7, 8), "invalid"),
+        (with_copy(), (7, encode_copy([1], [column_of(INT, [1])])), "invalid"),
+        (with_copy(), (7, encode_copy([1], [column_of(STRING, ["a"])])), "COPY_MISSING"),
         (shape_of(relation=b""), ("x",), "invalid"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from crescando.consensus.base import Ballot
+from crescando.levels import VERSION
 from crescando.process import Output
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast.backlog import REFUSING_MAX, RefusedInstances
@@ -46,7 +47,7 @@ def lead(desk: Desk) -> None:
 
 def refusals(desk: Desk) -> list[tuple[int, str]]:
     """Give what the client is told to be refused when it comes to this leader."""
-    stables = to(desk.take(CLIENT, RouterHello()), CLIENT, Stable)
+    stables = to(desk.take(CLIENT, RouterHello(version=VERSION)), CLIENT, Stable)
     return [(e.number, e.verdict) for stable in stables for e in stable.exceptions]
 
 

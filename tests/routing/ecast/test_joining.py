@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from crescando.levels import VERSION
 from crescando.roles.protocol import codec as wire
 from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.messages import Deliver, Resume, RouterHello
@@ -89,7 +90,7 @@ def test_the_leader_resends_the_join_config_after_a_reconnect() -> None:
 
     desk.router.on_disconnected(NEW, 0.0)
     desk.router.on_connected(NEW, 0.0)
-    again = desk.take(NEW, RouterHello(), Resume(desk.order.ballot, NO_POSITION, NO_POSITION))
+    again = desk.take(NEW, RouterHello(version=VERSION), Resume(desk.order.ballot, NO_POSITION, NO_POSITION))
 
     assert to(again, NEW, Deliver)[0].parts[0].config == AFTER.encode()
 

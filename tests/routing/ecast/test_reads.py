@@ -9,6 +9,7 @@ import pytest
 
 from crescando.consensus.base import Ballot
 from crescando.consensus.multipaxos.timing import PaxosTiming
+from crescando.levels import VERSION
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import HEADER_BYTES, Delivery, gather, submission
 from crescando.routing.ecast.application import Application
@@ -63,7 +64,7 @@ class Stage:
         self.router.on_start(0.0)
         for peer in (CLIENT, OTHER, *STORAGES):
             self.router.on_connected(peer, 0.0)
-            self.tell(peer, RouterHello())
+            self.tell(peer, RouterHello(version=VERSION))
 
     def lead(self) -> None:
         self.order.lead()

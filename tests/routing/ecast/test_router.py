@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 from crescando.consensus.base import Ballot, BroadcastOutput
+from crescando.levels import VERSION
 from crescando.process import Output
 from crescando.routing.batch import Submission
 from crescando.routing.ecast.limits import RouterLimits
@@ -70,7 +71,7 @@ class Desk:
 
     def hello(self, peer: ProcessId) -> None:
         self.router.on_connected(peer, self.now_s)
-        self.router.on_message(peer, RouterHello(), self.now_s)
+        self.router.on_message(peer, RouterHello(version=VERSION), self.now_s)
 
     def take(self, peer: ProcessId, *messages: Any) -> Output:
         for message in messages:
@@ -116,9 +117,20 @@ def test_a_leader_welcomes_with_the_learned_watermark() -> None:
     desk = Desk()
     desk.order_now(of(write(1), write(2)))
 
-    (welcome,) = to(desk.take(CLIENT, RouterHello()), CLIENT, RouterWelcome)
+    (welcome,) = to(desk.take(CLIENT, RouterHello(version=VERSION)), CLIENT, RouterWelcome)
 
     assert welcome == RouterWelcome(desk.order.ballot, True, R1, 2)
+
+
+@pytest.mark.parametrize("leads", [True, False])
+def test_a_client_that_states_no_version_is_refused_and_listed(leads: bool) -> None:
+    desk = Desk(leads=leads)
+
+    output = desk.take(CLIENT, RouterHello())
+
+    assert to(output, CLIENT, Expelled)
+    assert not to(output, CLIENT, RouterWelcome)
+    assert desk.router.client_versions[CLIENT] == ""
 
 
 def test_a_follower_names_the_leader_and_takes_nothing() -> None:
@@ -508,7 +520,7 @@ def test_a_slow_destination_delays_nobody_who_does_not_address_it() -> None:
 def test_credit_is_told_with_every_answer_and_shrinks_as_the_window_fills() -> None:
     desk = Desk(limits=RouterLimits(window_bytes=1 << 20, sender_bytes=1 << 20))
     desk.resume()
-    (first,) = to(desk.take(CLIENT, RouterHello()), CLIENT, RouterWelcome)
+    (first,) = to(desk.take(CLIENT, RouterHello(version=VERSION)), CLIENT, RouterWelcome)
     assert first.credit == (1 << 20) // len(EVERYBODY)
 
     numbers = iter(range(1, 1 << 20))
@@ -909,7 +921,7 @@ def test_a_broadcast_that_says_when_it_is_quiet_is_asked_after_an_input_or_in_ti
     router.flush(0.0)
 
     router.on_connected(S0, 1.0)
-    router.on_message(S0, RouterHello(), 1.0)
+    router.on_message(S0, RouterHello(version=VERSION), 1.0)
     assert router.flush(1.0).wake_at_s == 5.0
     router.on_message(R2, "anything", 2.0)
     router.flush(2.0)

@@ -24,6 +24,7 @@ from crescando.compute.statement.shape import (
 )
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.errors import RemoteProtocolError
+from crescando.levels import VERSION
 from crescando.roles.protocol import codec as wire
 from crescando.roles.protocol import loads as loading
 from crescando.roles.protocol import messages as direct
@@ -73,7 +74,7 @@ class Hostile(Endpoint):
     def opened(self, channel: Channel) -> None:
         self._channels[channel.peer] = channel
         if channel.peer.role == "router":
-            channel.send(ecast.RouterHello())
+            channel.send(ecast.RouterHello(0, VERSION))
         elif channel.peer.role == "storage":
             channel.send(direct.Attach())
 
@@ -163,7 +164,7 @@ def said(hostile: Hostile) -> list[Any]:
     return [
         ecast.ConfigRequest(),
         ecast.Confirm(3),
-        ecast.RouterHello(),
+        ecast.RouterHello(0, VERSION),
         ecast.SnapshotReadRequest(reads, 1, 0),
         ecast.Resume(Ballot(1, ROUTERS_NODE), 1, 1),
         ecast.RouteRequest(submission([message(hostile.number + 1, MessageKind.WRITE, b"")], acknowledged=1)),

@@ -1,7 +1,7 @@
 """Locks on keys that an application chooses, which exclude all clients of a cluster.
 
 A lock is taken first in the lock queues, which order the waiters and find deadlocks. No commit validates it,
-so it is then also taken in the catalog. That can still have a lock of a client of the previous release.
+so it is then also taken in the catalog. That has the previous holder's lock until its release is logged.
 """
 
 import asyncio

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.cluster.nodes.monitor.problems import Problem
-from crescando.levels import release_of
+from crescando.levels import FIRST_LEVEL, PREVIOUS_LEVEL, release_of
 from crescando.roles.protocol.discovery import NodeStatus
 
 
@@ -64,6 +64,12 @@ class Versions:
                 f"the upgrade from {release_of(self.level)} to {next(iter(self.nodes))} is not finalized, so "
                 "clients of the new version are refused",
                 "run 'crescando upgrade finalize', after which no host can be rolled back",
+            )
+        if refused := self.clients.get(release_of(FIRST_LEVEL)):
+            yield Problem(
+                "mixed_versions",
+                f"these clients run the unsupported version {release_of(FIRST_LEVEL)}: {', '.join(refused)}",
+                f"upgrade them to {release_of(PREVIOUS_LEVEL)} or later",
             )
 
     def lines(self) -> Iterator[str]:

@@ -27,7 +27,7 @@ from crescando.composition.durability.format import State
 from crescando.composition.durability.salvage import Salvage, dump
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError
-from crescando.levels import FIRST_LEVEL, level_of, release_of
+from crescando.levels import FIRST_LEVEL, PREVIOUS_LEVEL, level_of, release_of
 from crescando.roles.protocol.discovery import FileContent, Phase, ReadFile, Recover, Recovering
 from crescando.roles.storage.core import Storage
 from crescando.routing.store import decode_config
@@ -81,7 +81,7 @@ class RecoveryParticipant:
         self._holding = b""  # The encoded `StorageHolding`; empty without rows.
         self._start: ProcessStart | None = None
         self._position = -1
-        self._level = FIRST_LEVEL  # That of the cluster whose rows this node holds.
+        self._level = PREVIOUS_LEVEL  # That of the cluster whose rows this node holds.
 
     def request(self, request: Recover) -> Recovering:
         """Begin a step unless one is running, and report the last one that ended."""

@@ -36,7 +36,7 @@ from crescando.composition.durability.former_files import FormerFiles, read_form
 from crescando.composition.memory_budget import default_bytes
 from crescando.engine.base import Engine
 from crescando.errors import DiskError, SpecError
-from crescando.levels import FIRST_LEVEL, LEVEL, VERSION, level_of, level_of_format, release_of
+from crescando.levels import LEVEL, PREVIOUS_LEVEL, VERSION, level_of, level_of_format, release_of
 from crescando.roles.protocol.discovery import (
     Enrol,
     FileContent,
@@ -104,7 +104,7 @@ class NodeStartup:
         self._absent_since_s: float | None = None
         self._n_disk_checks = 0
         self._boot = os.urandom(16).hex()
-        self._first_level = FIRST_LEVEL  # The level with which the running cluster has started.
+        self._first_level = PREVIOUS_LEVEL  # The level with which the running cluster has started.
         self._other_release: NodeRecord | None = None  # A node of another release that has polled this one.
         self._refusal: Verdict | None = None
         self._refused: set[str] = set()  # The storage nodes that exit because of it.

@@ -107,8 +107,8 @@ class JoinReads:
         """Return the states of the copies that a valid join names, or raise its refusal."""
         shape = plan.shape
         n_own = len(operation.parameters) - 2 * len(shape.copies)
-        if n_own < 0 or not plan.schemas.keys() >= set(shape.copies):
-            raise StatementError("the copies of a join do not match its tables")
+        if n_own < 0:
+            raise StatementError("a join lacks the parameters of its copies")
         own, sent = operation.parameters[:n_own], operation.parameters[n_own:]
         validate_scalars(shape, plan.parameters, own)
         if coverage(ranges, FULL_RING) != WHOLE and (missing := plan.placement.remote - set(shape.copies)):

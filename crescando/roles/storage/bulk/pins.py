@@ -339,7 +339,7 @@ class PinManager:
             self.reply(peer, request, PinFault("invalid", "the read is malformed"))
             return
         shape = decoded.shape
-        joined = set(shape.tables) - set(shape.copies) if isinstance(shape, JoinShape) else ()
+        joined = shape.tables if isinstance(shape, JoinShape) else ()
         if not {shape.table, *joined}.isdisjoint(holding.absent):
             self.reply(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
             return

@@ -66,7 +66,7 @@ class Operation:
 
 
 class LockClient:
-    """One client process, whose `kind` is "locking", "plain" for one without locks, or "old"."""
+    """One client process, whose `kind` is "locking", "plain" for one without locks, or "named"."""
 
     def __init__(self, cluster: LockCluster, node: str, kind: str) -> None:
         self.cluster, self.model, self.kind = cluster, cluster.model, kind
@@ -183,7 +183,7 @@ class LockClient:
         leader.connections[self.identity], self._session.is_new = self.connection, True
         in_flight = [each for each in self.operations if each.sender is not None]
         self._end_turn()
-        self._send(self.connection, partial(Leader.on_resume, is_old=self.kind == "old"))
+        self._send(self.connection, Leader.on_resume)
         for each in in_flight:
             self.connection.send(partial(self._propose, leader, each))
         self.threads.later(0.005 + 5 * self.cluster.delay_s(), partial(self._join, self.connection))

@@ -26,7 +26,7 @@ _FROM_MANAGER = msgspec.msgpack.Decoder(LockReplies)
 
 @dataclass(frozen=True, slots=True)
 class ModelConfig:
-    """A `LoggedState`. `named` has the advisory locks of the previous release's clients."""
+    """A `LoggedState`. `named` has the advisory locks that the lock queues have released already."""
 
     tables: Mapping[int, TableSchema]
     clients: frozenset[ProcessId] = frozenset()
@@ -87,9 +87,9 @@ class Leader:
             self.manager.on_report(client, message, now_s)
         self.end_turn()
 
-    def on_resume(self, client: ProcessId, *, is_old: bool) -> None:
+    def on_resume(self, client: ProcessId) -> None:
         """Handle the message with which a client follows this leader."""
-        self.manager.on_resume(client, is_old=is_old)
+        self.manager.on_resume(client)
         self.end_turn()
 
     def catch_up(self) -> None:

@@ -1,9 +1,9 @@
 """The checkers of the lock protocol. They see all clients at once, and use none of the cores' logic.
 
-Only validation separates two weak holders, a client of the previous release from the others, and a holder
-from those that have committed while its client was expelled. In the last two cases, the position that the
-holder lists must not hide their commits from storage. The manager cannot compare implicit locks, so a holder
-that returns to a table with those is left to validation altogether.
+Only validation separates two weak holders, and a holder from those that have committed while its client was
+expelled. In the latter case, the position that the holder lists must not hide their commits from storage. The
+manager cannot compare implicit locks, so a holder that returns to a table with those is left to validation
+altogether.
 """
 
 from collections import Counter

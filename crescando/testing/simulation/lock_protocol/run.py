@@ -19,7 +19,7 @@ from crescando.testing.simulation.lock_protocol.workload import (
     PHASE_S,
     Application,
     draw_phase,
-    run_old_client,
+    hold_named_locks,
 )
 from crescando.transport.simulated import VirtualTime
 
@@ -83,8 +83,8 @@ class _World:
         if self.rng.random() < 0.3:
             self._start("plain")
         if self.rng.random() < 0.2:
-            old = self._start("old")
-            old.threads.spawn(run_old_client(old, self.rng.uniform(0, SPAN_S)))
+            named = self._start("named")
+            named.threads.spawn(hold_named_locks(named, self.rng.uniform(0, SPAN_S)))
 
     def _start(self, kind: str) -> LockClient:
         client = LockClient(self.cluster, f"c{len(self._clients)}", kind)
@@ -149,7 +149,7 @@ class _World:
 
     def inject(self, fault: Fault) -> None:
         cluster, model, rng = self.cluster, self.model, random.Random(fault.choice)
-        client = rng.choice([x for x in self._clients if x.kind != "old" and not x.threads.is_crashed])
+        client = rng.choice([x for x in self._clients if x.kind != "named" and not x.threads.is_crashed])
         affected, end_s = [client], model.now_s + fault.length_s
         model.counted[fault.kind] += 1
         match fault.kind:

@@ -58,8 +58,8 @@ def draw_phase(rng: random.Random, n_clients: int) -> Phase:
     return Phase(dict.fromkeys(range(n_clients), TABLES[:n_tables]), kind)
 
 
-def run_old_client(client: LockClient, end_s: float) -> Steps[None]:
-    """Commit locks that the manager does not see, take advisory locks in the Config, and then leave."""
+def hold_named_locks(client: LockClient, end_s: float) -> Steps[None]:
+    """Hold advisory locks in the Config alone, as a client does until its release is logged; then leave."""
     cluster, rng = client.cluster, client.cluster.rng
 
     def take(name: bytes) -> None:
@@ -68,11 +68,8 @@ def run_old_client(client: LockClient, end_s: float) -> Steps[None]:
     while client.model.now_s < end_s:
         transaction, name = Transaction(client, Party()), bytes([rng.choice(ROWS)])
         actor = transaction.actor
-        actor.is_exposed = True
         yield client.submit(actor, partial(take, name))
         transaction.locker.close()
-        actor.claims[Claim(rng.choice(TABLES), rng.choice(ROWS), LockStrength.UPDATE)] = client.model.position
-        yield from transaction.commit()
         yield client.threads.timer(rng.uniform(0, 0.2))
         yield client.submit(actor, partial(cluster.set_named_lock, name, None))
         yield client.threads.timer(rng.uniform(0, 0.3))
