@@ -13,6 +13,6 @@ def stored_sql(session, text, params=()):
 def stored_view(session, name, query):
     """Create a view as earlier releases did, whose query is stored as it is written."""
     dispatcher = session._dispatcher
-    context = PlanContext(dispatcher.home, parse(query), dispatcher.backend.refresh_catalog().result())
-    dispatcher.backend.create_table(define_view(context, name, (), query, (), ())).result()
-    dispatcher.backend.refresh_catalog().result()
+    context = PlanContext(dispatcher.home, parse(query), dispatcher.backend.catalog.refresh().result())
+    dispatcher.backend.ddl.create_table(define_view(context, name, (), query, (), ())).result()
+    dispatcher.backend.catalog.refresh().result()

@@ -251,7 +251,7 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
         """Return the plan for the cached catalog, preparing it again if its table or a function changed."""
         plan = self._plan
         is_outdated = plan.origin.functions and plan.origin.functions.are_outdated()
-        catalog = dispatcher.catalog() if dispatcher.is_transaction else dispatcher.backend.catalog()
+        catalog = dispatcher.catalog() if dispatcher.is_transaction else dispatcher.backend.catalog.tables
         if catalog is not plan.catalog or is_outdated:
             with dispatcher.on_cached_catalog():
                 schema = dispatcher.schema(self._table)

@@ -153,7 +153,7 @@ class Table:
             column = ColumnDef(name, data_type(type))
         except StatementError as error:
             raise SpecError(f"column {name!r}: {error}", sqlstate=error.sqlstate) from None
-        return self._alter(self._dispatcher.backend.add_column, column)
+        return self._alter(self._dispatcher.backend.ddl.add_column, column)
 
     def drop_column(self, name: str, *, timeout_s: float | None = None) -> None:
         """Drop a column and its values. Open loads that supply the column are aborted.
@@ -170,7 +170,7 @@ class Table:
     def drop_column_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_column`, but return a handle."""
         check_column_name(name)
-        return self._alter(self._dispatcher.backend.drop_column, self._stored_name(name))
+        return self._alter(self._dispatcher.backend.ddl.drop_column, self._stored_name(name))
 
     def rename_column(self, old: str, new: str, *, timeout_s: float | None = None) -> None:
         """Rename a column, which may be part of a key. No rows move, and views follow.
@@ -196,7 +196,7 @@ class Table:
         """Like `rename_column`, but return a handle. It is refused if a view uses the column."""
         check_column_name(old)
         check_column_name(new)
-        return self._alter(self._dispatcher.backend.rename_column, self._stored_name(old), new)
+        return self._alter(self._dispatcher.backend.ddl.rename_column, self._stored_name(old), new)
 
     def add_constraint(self, constraint: Constraint, *, timeout_s: float | None = None) -> None:
         """Add a `Unique`, `Check` or `ForeignKey`. Writes wait while the existing rows are validated.
@@ -698,12 +698,12 @@ class Table:
         """Run a read to completion, retrying once after a stale cached schema or an interruption."""
         dispatcher = self._dispatcher
         read = partial(submit_once, dispatcher, self.name, params, build, where, None, *options)
-        known = dispatcher.backend.catalog().get(self.name)
+        known = dispatcher.backend.catalog.tables.get(self.name)
         try:
             handle = read()
         except SCHEMA_ERRORS as error:
             self._refresh(error, timeout_s)
-            if dispatcher.backend.catalog().get(self.name) == known:
+            if dispatcher.backend.catalog.tables.get(self.name) == known:
                 raise
             handle = read()
         deadline = Deadline(checked_timeout(timeout_s, dispatcher.timeout_s))
@@ -717,7 +717,7 @@ class Table:
         seconds = dispatcher.timeout_s if timeout_s is None else timeout_s
         with suppress(ClosedError), confirming(error):
             dispatcher.check_entry()
-            refresh = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), dict, "the catalog")
+            refresh = ControlHandle(dispatcher, dispatcher.backend.catalog.refresh(), dict, "the catalog")
             refresh.result(seconds if error.sqlstate in MISSING_OBJECT else min(RECHECK_S, seconds))
 
 

@@ -54,7 +54,7 @@ class LocalSessions:
         backend = LoopBackend(core, self._loop, self._transport, partial(self._on_ended, me))
         backend.read_refusal = self._loop.call(partial(self._processes.refusal, ReadRounds))
         backend.sequences.reserves, backend.can_speculate = self._reserves, self._can_speculate
-        backend.store_failure, backend.sole_config = self.failure, self._routers.sole_config
+        backend.store_failure, backend.catalog.sole_config = self.failure, self._routers.sole_config
         self.allow_direct_reads(backend)
         self._backends[me] = backend
         return backend

@@ -28,7 +28,7 @@ class Catalog(NamedTuple):
         """Return the current catalog."""
         dispatcher = connection._session._dispatcher
         dispatcher.check_entry()
-        refreshed = connection._core.control.dispatcher.backend.refresh_catalog()
+        refreshed = connection._core.control.dispatcher.backend.catalog.refresh()
         entries = connection._wait(ControlHandle(dispatcher, refreshed, dict, "reflection"))
         return cls(entries, connection._executor.clock.path)
 

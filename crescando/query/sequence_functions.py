@@ -115,10 +115,10 @@ class SequenceFunctions:
             case "setval":
                 return self._set(name, *arguments)
             case "currval":
-                sequence = sequences.find_sequence(self._backend.catalog(), name) or self._fetched(name)
+                sequence = sequences.find_sequence(self._backend.catalog.tables, name) or self._fetched(name)
                 return _defined(self._current.of(sequence), f'currval of sequence "{sequence.local_name}"')
             case "lastval":
-                return _defined(self._current.last(self._backend.catalog().values()), "lastval")
+                return _defined(self._current.last(self._backend.catalog.tables.values()), "lastval")
             case "sequence_named" | "serial_sequence":
                 return self._resolved(name, *arguments)
         if name not in self._states:  # The columns of a sequence's row must agree.
@@ -147,13 +147,13 @@ class SequenceFunctions:
         from crescando.sql.postgres.sequences import sequence_named, serial_sequence
 
         def refresh() -> Steps[object]:
-            yield (fetched := self._backend.refresh_catalog())
+            yield (fetched := self._backend.catalog.refresh())
             return fetched.result()
 
         if not self._is_fresh:
             self.wait(refresh())
             self._is_fresh = True
-        names = Resolver(self._backend.catalog(), path=self._path)
+        names = Resolver(self._backend.catalog.tables, path=self._path)
         return sequence_named(names, name) if column is None else serial_sequence(names, name, column)
 
 

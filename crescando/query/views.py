@@ -99,7 +99,7 @@ def create_view(
         run.check()
         view = with_initial_access(located(view, catalog), catalog, CLOCK.get().path.role)
         try:
-            created = run.wait(run.dispatcher.backend.create_table(view))
+            created = run.wait(run.dispatcher.backend.ddl.create_table(view))
         except RefusedError:
             if name not in (catalog := run.catalog()):
                 raise

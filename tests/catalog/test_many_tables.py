@@ -52,7 +52,7 @@ def run_ddl(path, seed, monkeypatch):
             with suppress(CrescandoError):
                 store.sql(random.choice(STATEMENTS).format(*random.choices(names, k=3)))
         live = store.cluster.config().catalog
-        assert list(store._dispatcher.backend.refresh_catalog().result().values()) == list(live.tables)
+        assert list(store._dispatcher.backend.catalog.refresh().result().values()) == list(live.tables)
         shutil.copytree(path / "live", path / "crashed")
     with crescando.open(path / "crashed") as store:
         replayed = store.cluster.config().catalog

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 from crescando.client.futures.pending import Pending
@@ -67,11 +68,12 @@ class EngineBackend:
         for engine, owned in zip(self.engines, self.arcs, strict=True):
             engine.set_ranges(owned)
         self.tables: dict[str, TableSchema] = {}
-        self.heard: dict[str, TableSchema] = {}
+        self.catalog = SimpleNamespace(tables={}, pending_changes=set(), refresh=self._refresh_catalog)
+        self.ddl = SimpleNamespace(create_table=self._create_table, drop_table=self._drop_table)
+        self.config = SimpleNamespace(borders=tuple)
         self.long_tables = {}
         self.n_batches = 0
         self.n_closed = 0
-        self.catalog_changes = set()
         self.is_held = False
         self.changed_is_stable = True
         self.fail_next: deque[Exception | None] = deque()
@@ -137,9 +139,6 @@ class EngineBackend:
         if not seconds:
             callback()
 
-    def borders(self) -> tuple[int, ...]:
-        return ()
-
     def flush(self, number=0) -> None:
         """Nothing waits."""
 
@@ -157,7 +156,7 @@ class EngineBackend:
     def _count(self, _: object) -> None:
         self._n_open -= 1
 
-    def create_table(self, schema: TableSchema) -> Future[TableSchema]:
+    def _create_table(self, schema: TableSchema) -> Future[TableSchema]:
         future: Future[TableSchema] = Future()
         self._later(lambda: _settle(future, lambda: self._create(schema, is_heard=True)))
         return future
@@ -175,20 +174,19 @@ class EngineBackend:
             if not pending.outcome.done():
                 pending.outcome.set_exception(ReadCancelledError("the read was cancelled"))
 
-    def drop_table(self, name: str) -> Future[None]:
+    def _drop_table(self, name: str) -> Future[None]:
         future: Future[None] = Future()
 
         def drop() -> None:
             if name not in self.tables:
                 raise RefusedError(f"no table is named {name!r}")
             self._drop(name)
-            self.heard = {known: schema for known, schema in self.heard.items() if known != name}
+            self.catalog.tables = {
+                known: schema for known, schema in self.catalog.tables.items() if known != name
+            }
 
         self._later(lambda: _settle(future, drop))
         return future
-
-    def catalog(self) -> Mapping[str, TableSchema]:
-        return self.heard
 
     def session_timeout(self, timeout_s: float) -> float:
         return outage_limit_s(timeout_s)  # A test that leaves a request unanswered must end.
@@ -196,12 +194,12 @@ class EngineBackend:
     def outage(self) -> None:
         return None
 
-    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
+    def _refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
         future: Future[Mapping[str, TableSchema]] = Future()
 
         def refresh() -> Mapping[str, TableSchema]:
-            self.heard = dict(self.tables)
-            return self.heard
+            self.catalog.tables = dict(self.tables)
+            return self.catalog.tables
 
         self._later(lambda: _settle(future, refresh))
         return future
@@ -225,7 +223,7 @@ class EngineBackend:
             engine.create_table(made)
         self.tables[schema.name] = made
         if is_heard:
-            self.heard = {**self.heard, schema.name: made}
+            self.catalog.tables = {**self.catalog.tables, schema.name: made}
         return made
 
     def _drop(self, name: str) -> None:
@@ -268,6 +266,17 @@ class EngineBackend:
                 results.extend(engine.execute(operations))
         _settle(pending.outcome, lambda: _outcome(steps[0][0], at, results))
         pending.source = pending.inputs = None
+
+
+class AlteredCatalog:
+    """Stands in for a backend's catalog, and passes its tables through a function."""
+
+    def __init__(self, catalog, alter):
+        self._catalog, self._alter = catalog, alter
+
+    def __getattr__(self, name):
+        member = getattr(self._catalog, name)
+        return self._alter(member) if name == "tables" else member
 
 
 def _settle(future: Future[Any] | Promise[Any], task: Callable[[], Any]) -> None:

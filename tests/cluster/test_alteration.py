@@ -55,7 +55,7 @@ def store(shared):
 
 
 def catalog(store):
-    return store._dispatcher.backend.refresh_catalog().result(10)
+    return store._dispatcher.backend.catalog.refresh().result(10)
 
 
 def schema_of(name, rows, primary_key=()):

@@ -18,7 +18,7 @@ def test_a_table_made_and_dropped_at_once_ends_both_waits() -> None:
         # Sent together: what is made by itself may be there before its end is even asked for.
         with standstill(store):
             made = store.create_table_nowait("brief", like=LIKE, primary_key="k")
-            dropped = store._dispatcher.backend.drop_table("brief")
+            dropped = store._dispatcher.backend.ddl.drop_table("brief")
 
         assert dropped.result(10) is None
         with pytest.raises(UnknownTableError):

@@ -237,8 +237,8 @@ def test_capture_ends_with_the_last_lease(store):
 
 def redefine(store, **changes):
     backend = store.session("other")._dispatcher.backend
-    backend.refresh_catalog().result()
-    backend.redefine([replace(backend.catalog()["t"], **changes)]).result()
+    backend.catalog.refresh().result()
+    backend.ddl.redefine([replace(backend.catalog.tables["t"], **changes)]).result()
 
 
 @pytest.mark.parametrize("engine", ["scan", "kv"])

@@ -19,6 +19,7 @@ from crescando.schema import (
 )
 from crescando.spec import ClusterSpec
 from tests.branches import all_large
+from tests.client.backend import AlteredCatalog
 from tests.cluster.test_merges import is_tidy, merges  # noqa: F401
 from tests.scale import quick_cases
 
@@ -160,8 +161,9 @@ def test_storage_reads_the_row_key_like_any_column(query, monkeypatch):
         keyed = with_row_key(filled(store, "random").table("bag").schema)
         backend = store._dispatcher.backend
         store.sql("CREATE TABLE plain (kind bigint, n bigint, name text, c0 bigint, c1 bigint, c2 bigint)")
-        catalog = type(backend).catalog
-        monkeypatch.setattr(type(backend), "catalog", lambda self: {**catalog(self), "bag": keyed})
+        monkeypatch.setattr(
+            backend, "catalog", AlteredCatalog(backend.catalog, lambda x: {**x, "bag": keyed})
+        )
         store.table("plain").insert(store.sql("SELECT * FROM bag").rows()).result()
         for number, column in enumerate(keyed.columns[3:]):
             plain = store.sql(query.format(key=f"c{number}").replace("bag", "plain")).rows()

@@ -62,7 +62,7 @@ def total(reader):
 
 
 def has_fork(store):
-    return bool(store._dispatcher.backend.refresh_catalog().result()["t"].fence.forks)
+    return bool(store._dispatcher.backend.catalog.refresh().result()["t"].fence.forks)
 
 
 def is_waiting(future):

@@ -386,12 +386,12 @@ def test_a_slow_write_reaches_the_disk_of_a_store_that_is_never_closed(tmp_path)
         from crescando.composition.backend.loop_backend import LoopBackend
 
         table = crescando.open(sys.argv[1]).create_table("t", like={"id": [1]}, primary_key="id")
-        request = LoopBackend._request
+        request = LoopBackend.request
 
         def later(backend, asked):
             backend.call_later(1.0, lambda: (request(backend, asked), backend._pump.schedule_turn()))
 
-        LoopBackend._request = later
+        LoopBackend.request = later
         table.insert({"id": 1})
     """
     run_program(program, tmp_path)

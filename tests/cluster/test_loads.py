@@ -406,7 +406,7 @@ def test_a_client_that_ends_a_load_whose_bytes_nobody_has_holds_up_nobody(
     backend.submit_batch([request], [Pending()])
     commit = CommitLoad(load.ticket.load, schema.id, "lies", -1, (Winner(0, 7, 1, 5),))
     for end in (commit, CloseLoad(load.ticket.load), commit):
-        ordered = backend.order(end, lambda number: None)
+        ordered = backend.config.order(end, lambda number: None)
         if end is commit:
             with pytest.raises(RefusedError, match="said that he has all of the load"):
                 ordered.result(SECONDS)

@@ -84,7 +84,7 @@ def one(store, query):
 
 
 def is_tidy(store):
-    catalog = store._dispatcher.backend.refresh_catalog().result()
+    catalog = store._dispatcher.backend.catalog.refresh().result()
     return not any(each.is_hidden or each.locked_by for each in catalog.values())
 
 

@@ -198,14 +198,14 @@ def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(snapshots, "EXTRA_REPLICAS_S", 0.01)
     with with_counters(storages=2, replication=2) as store:
         backend = store._dispatcher.backend
-        send = backend._send_to
-        silent = backend.holders().result(60.0)[1]
+        send = backend.send_to
+        silent = backend.config.holders().result(60.0)[1]
 
         def say_nothing(process, make_message, callback):
             if process != silent or not isinstance(make_message(0).question, KeepPin):
                 send(process, make_message, callback)
 
-        monkeypatch.setattr(backend, "_send_to", say_nothing)
+        monkeypatch.setattr(backend, "send_to", say_nothing)
         with store.pin("counters") as pinned:
             assert all(silent not in part.owners for part in pinned.parts("counters"))
             assert eventually(lambda: n_pins(store) == 2)
@@ -214,7 +214,7 @@ def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPat
 
 def test_a_pin_without_a_confirmation_reports_that(monkeypatch):
     with with_counters(storages=2, replication=2) as store:
-        monkeypatch.setattr(store._dispatcher.backend, "_send_to", lambda *_: None)
+        monkeypatch.setattr(store._dispatcher.backend, "send_to", lambda *_: None)
         with pytest.raises(DeadlineError, match="confirm the pin: no response from storage/"):
             store.pin("counters", timeout_s=2.0)
         monkeypatch.undo()

@@ -380,7 +380,7 @@ class Writer:
             "statements": any(not x.done() for each in queues for x in [*each.queued, *each.commits]),
             "held writes": any(each._dispatcher.backend is not backend for each in self._sessions),
             "row locks": any(LockTable.of(dispatcher).queues.counts.copy().values()),
-            "table locks": any(each.locked_by for each in backend.stored_catalog().tables),
+            "table locks": any(each.locked_by for each in backend.catalog.stored.tables),
             "operations": backend.in_flight,
             "requests": backend._futures,
             "sequences": any(each.is_busy for each in reserves),

@@ -316,7 +316,7 @@ def test_close_waits_for_queued_statements(store):
 def test_create_table_as_that_times_out_during_creation_leaves_no_table(monkeypatch):
     with crescando.open() as store:
         backend = store._dispatcher.backend
-        create = backend.create_table
+        create = backend.ddl.create_table
 
         def slow_create(schema):
             late = Future()
@@ -326,7 +326,7 @@ def test_create_table_as_that_times_out_during_creation_leaves_no_table(monkeypa
             return late
 
         store.sql("SELECT 1")
-        monkeypatch.setattr(backend, "create_table", slow_create)
+        monkeypatch.setattr(backend.ddl, "create_table", slow_create)
         with pytest.raises(errors.DeadlineError):
             store.sql("CREATE TABLE copied AS SELECT 1 AS id", timeout_s=0.5)
         assert list(store.tables()) == []

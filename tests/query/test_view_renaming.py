@@ -96,7 +96,7 @@ def exact(name):
 
 
 def catalog(store):
-    return store._dispatcher.backend.refresh_catalog().result()
+    return store._dispatcher.backend.catalog.refresh().result()
 
 
 def read(store, view):

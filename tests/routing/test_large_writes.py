@@ -159,7 +159,7 @@ def test_a_fork_outlasts_changes_of_nodes_and_its_commit_a_crash(tmp_path):
 def test_large_writes_continue_without_the_last_replica_of_another_table():
     with opened() as store:
         fill(store).cluster.kill("s3")
-        until(store._dispatcher.backend.has_lost_table, "the loss of s3")
+        until(store._dispatcher.backend.config.has_lost_table, "the loss of s3")
         store.run_transaction(lambda tx: tx.sql("UPDATE t SET v = v + 1"))
         store.sql("UPDATE t SET id = -id")
         assert store.sql("SELECT max(id), sum(v) FROM t").rows() == [(-1, N)]

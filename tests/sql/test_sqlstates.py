@@ -135,7 +135,7 @@ def test_the_error_of_a_view_keeps_its_code(store):
     store.sql("CREATE TABLE t (k int PRIMARY KEY)")
     store.sql("CREATE VIEW v AS SELECT k FROM t")
 
-    catalog = store._dispatcher.backend.catalog()
+    catalog = store._dispatcher.backend.catalog.tables
     with pytest.raises(errors.StatementError, match="in view 'v'") as caught, opened(catalog["v"], catalog):
         raise errors.UnknownColumnError("x", "t")
 

@@ -92,7 +92,7 @@ class SchemaChange:
         try:
             while True:
                 try:
-                    catalog, fetched = fetched or self.result(self.backend.refresh_catalog()), None
+                    catalog, fetched = fetched or self.result(self.backend.catalog.refresh()), None
                     return attempt(catalog)
                 except ConstraintError as error:
                     error.is_existing = self.validates_existing_rows
@@ -124,7 +124,7 @@ class SchemaChange:
     def _await_lock(self, refusal: str) -> None:
         """Wait as the SQL statement does for the lock, if any, that a refusal names."""
         current_waits().check()
-        if (table := locked_table(self.backend.catalog(), refusal)) is None:
+        if (table := locked_table(self.backend.catalog.tables, refusal)) is None:
             return
         if self.dispatcher.draft is None:  # A transaction has its own.
             self.turn.take([table.name])
@@ -148,7 +148,7 @@ class SchemaChange:
         for name in dict.fromkeys(names):
             self._announced[name] = None
             self._before_ddl(name)
-            if (table := self.backend.catalog().get(name)) is not None:
+            if (table := self.backend.catalog.tables.get(name)) is not None:
                 await_writers(table)
 
     @contextmanager
@@ -164,7 +164,7 @@ class SchemaChange:
         with closing(steps):
             result = wait(steps, self.left_s, what=self._what, flush=self.backend.flush)
         # A copy is looked up by name, so the result could be that of the next holder of the lock.
-        catalog = self.backend.catalog()
+        catalog = self.backend.catalog.tables
         if not self._is_submitted and any(catalog.get(name) != each for name, each in self._held.items()):
             raise RefusedError(OUTDATED)
         return result
@@ -196,7 +196,7 @@ class SchemaChange:
     def commit(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Catalog:
         """Submit the `Redefine` with which the change takes effect."""
         self._is_submitted = bool(self.left_s)
-        return self.result(self.backend.redefine(tables, dropped))
+        return self.result(self.backend.ddl.redefine(tables, dropped))
 
     @contextmanager
     def locking(self, schemas: Iterable[TableSchema]) -> Iterator[Locked]:
@@ -227,7 +227,7 @@ class SchemaChange:
         """Return whether an attempt failed without effect after its lock ended, as a pause can cause."""
         if self._is_submitted or isinstance(error, DeadlineError | ClosedError | NoQuorumError):
             return False
-        catalog = self.result(self.backend.refresh_catalog())
+        catalog = self.result(self.backend.catalog.refresh())
         return any(catalog.get(name) != each for name, each in held.items())
 
     def pin(self, names: Iterable[str]) -> Pinned:

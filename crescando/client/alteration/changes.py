@@ -114,7 +114,7 @@ def apply_alteration(
             try:
                 statement.commit([new, *alteration.referrers, *views], alteration.views)
             except RefusedError:
-                current = statement.result(statement.backend.refresh_catalog())
+                current = statement.result(statement.backend.catalog.refresh())
                 if views_on(current.values(), name) != views_on(catalog.values(), name):
                     raise RefusedError(OUTDATED) from None
                 raise
@@ -127,7 +127,7 @@ def apply_alteration(
             statement.locking(tables) as held,
         ):
             # A view may have been created before the lock, which does not change the table's version.
-            current = alteration.remaining(statement.backend.catalog())
+            current = alteration.remaining(statement.backend.catalog.tables)
             require_readable_views(dispatcher, current, old, new)
             views = dispatcher.root.view_planner.following_views(current, old, new)
             _alter_locked(statement, held, held[name], alteration, needed, views, columns)

@@ -42,12 +42,12 @@ def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> Tab
     """Create an empty hidden table with the columns and keys of `new`, and none of its rules."""
     columns = tuple(ColumnDef(each.name, each.type, each.nullable, each.id) for each in new.columns)
     copy = TableSchema(f"{HIDDEN}{old.id}", columns, new.partition_key, partition=new.partition)
-    return change.result(change.backend.create_table(copy.keyed_by(new.declared_key)))
+    return change.result(change.backend.ddl.create_table(copy.keyed_by(new.declared_key)))
 
 
 def rooms(change: SchemaChange) -> dict[ProcessId, int]:
     """Return the bytes of rows that each storage process on the ring can still take, if it has a limit."""
-    processes = change.result(change.backend.ring_members())
+    processes = change.result(change.backend.config.ring_members())
     found = {each: change.result(change.backend.ask_room(each)) for each in processes}
     return {process: room for process, room in found.items() if room is not None}
 
@@ -81,14 +81,14 @@ def _shares(
     stored = old.column_by_id(key.id)
     if stored is None or stored.type is not key.type:
         return {}
-    lows = sorted({0, *change.backend.borders()})
+    lows = sorted({0, *change.backend.config.borders()})
     counts = np.zeros(len(lows), np.int64)
     for page in _pages(change, pinned, old, {key.name: col(stored.name)}):
         ranges = np.searchsorted(np.array(lows, np.uint64), place_rows(new, [key.name], page), "right") - 1
         counts += np.bincount(ranges, minlength=len(lows))
     shares: dict[ProcessId, float] = defaultdict(float)
     for low, share in zip(lows, (counts / max(int(counts.sum()), 1)).tolist(), strict=True):
-        for process in change.result(change.backend.ring_members((KeyRange(low, low),))):
+        for process in change.result(change.backend.config.ring_members((KeyRange(low, low),))):
             shares[process] += share
     return shares
 
@@ -104,7 +104,7 @@ def on_copy(new: TableSchema, copy: TableSchema) -> TableSchema:
 def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -> TableSchema:
     """Declare the identity columns of `new` on a filled copy, to set its counters before the swap."""
     columns = tuple(replace(x, identity=new.column(x.name).identity) for x in copy.columns)
-    return change.result(change.backend.redefine([replace(copy, columns=columns)]))[copy.name]
+    return change.result(change.backend.ddl.redefine([replace(copy, columns=columns)]))[copy.name]
 
 
 def begin_insertion(

@@ -78,7 +78,9 @@ class LoadCounters:
             return None
         term = ColumnName(column.name)
         # A lock has changed the table's version.
-        schema = next((x for x in backend.catalog().values() if x.id == supplied.schema.id), supplied.schema)
+        schema = next(
+            (x for x in backend.catalog.tables.values() if x.id == supplied.schema.id), supplied.schema
+        )
         try:
             template = Template(Kind.READ, term.between(*bounds), ((column.name, term),))
             request = Prepared(template, schema, backend.request_bytes_max).request(())

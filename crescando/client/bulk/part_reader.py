@@ -262,7 +262,7 @@ class PartReader:
             return False
         if asked is not None and not asked.exception() and owner not in asked.result():
             return True
-        self._members = self._dispatcher.backend.holders()
+        self._members = self._dispatcher.backend.config.holders()
         return False
 
     def _fail_over(self, fault: PinFault, deadline: Deadline) -> None:

@@ -219,7 +219,7 @@ def pin(
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
     while True:
-        catalog = deadline.wait(dispatcher.backend.refresh_catalog())
+        catalog = deadline.wait(dispatcher.backend.catalog.refresh())
         names = list(dict.fromkeys(resolve_name(name, catalog, ignores_case=True) for name in tables))
         for name in names:
             if name not in catalog:
@@ -255,7 +255,7 @@ def _try_to_pin(
     backend = dispatcher.backend
     taken = backend.pin(ids, lease_s or LEASE_S_DEFAULT)
     try:
-        replicas, members = deadline.wait(taken), deadline.wait(backend.holders())
+        replicas, members = deadline.wait(taken), deadline.wait(backend.config.holders())
         replicas.is_kept = lease_s is None
         if not is_done_within(confirmed := backend.confirm_pin(replicas), deadline.left_s()):
             missing = ", ".join(str(each) for each in members if each not in replicas.holdings)
@@ -268,7 +268,7 @@ def _try_to_pin(
         if not schemas:
             raise SpecError("the store has no tables; check that it is the intended one")
         if dispatcher.draft is not None:  # The store does not know the transaction's definitions.
-            private = {each.id: each for each in backend.catalog().values()}
+            private = {each.id: each for each in backend.catalog.tables.values()}
             schemas = tuple(private.get(each.id, each) for each in schemas)
         possible_holders = tuple(sorted({*members, *holdings}))
         ticket = PinTicket(replicas.id, _position_of(holdings), schemas, possible_holders, replicas.lease_s)

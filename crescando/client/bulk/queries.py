@@ -1,10 +1,12 @@
 """The dispatcher behind `Pinned.table` and `Pinned.sql`, which sends every read to a snapshot."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, NoReturn, cast
 
 from crescando.client.bulk.snapshot import READ_ONLY, Snapshot
-from crescando.client.execution.backend import Backend
+from crescando.client.execution.backend import PARTS, Backend, former_names
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.common.threads import Future
@@ -45,27 +47,24 @@ class PinnedDispatcher(Dispatcher):
         return fetch.by_reads(self)
 
 
-class _PinnedSequences:
+class _RefusingPart(SimpleNamespace):
+    """A part of a backend that refuses all but its given members."""
+
     def __getattr__(self, name: str) -> Any:
         return _refuse
 
 
+@former_names
 class _PinnedBackend:
     def __init__(self, backend: Backend, snapshot: Snapshot, catalog: Mapping[str, TableSchema]) -> None:
-        self._backend, self._snapshot, self._catalog = backend, snapshot, catalog
+        self._backend, self._snapshot = backend, snapshot
         self.long_tables: Mapping[int, TableProfile] = {}  # A write must be refused, not prepared.
-        self.sequences = _PinnedSequences()
+        self.catalog = _RefusingPart(tables=catalog, refresh=partial(_fetched, catalog))
 
     def __getattr__(self, name: str) -> Any:
+        if name in PARTS:
+            return _RefusingPart()
         return getattr(self._backend, name) if name in _SHARED else _refuse
-
-    def catalog(self) -> Mapping[str, TableSchema]:
-        return self._catalog
-
-    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
-        done: Future[Mapping[str, TableSchema]] = Future()
-        done.set_result(self.catalog())
-        return done
 
     def submit_batch(
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
@@ -73,5 +72,11 @@ class _PinnedBackend:
         self._snapshot.submit(requests, pendings)
 
 
-def _refuse(*_: object) -> NoReturn:
+def _fetched(catalog: Mapping[str, TableSchema]) -> Future[Mapping[str, TableSchema]]:
+    done: Future[Mapping[str, TableSchema]] = Future()
+    done.set_result(catalog)
+    return done
+
+
+def _refuse(*_: object, **__: object) -> NoReturn:
     raise StatementError(READ_ONLY, sqlstate="25006")

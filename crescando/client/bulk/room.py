@@ -13,7 +13,7 @@ SHARE = 1 / 16
 
 def allowance(backend: Backend, table: str, n_bytes: int) -> Steps[float]:
     """Return how many bytes can follow `n_bytes` without another call, or raise if these do not fit."""
-    members, least = backend.ring_members(), float("inf")
+    members, least = backend.config.ring_members(), float("inf")
     yield members
     responding = set(backend.responding_storages()).intersection(members.result())
     for process, reply in {each: backend.ask_room(each) for each in sorted(responding)}.items():

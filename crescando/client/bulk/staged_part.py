@@ -158,7 +158,11 @@ class StagedPart:
     def _add(self, typed: TypedRows, timeout_s: float | None) -> None:
         if self._dispatcher.draft is not None:
             self._require_room(bytes_of_all(typed.columns), timeout_s)
-        borders, digest, stable = self._dispatcher.backend.borders(), self._row_digest, self._stable_digest
+        borders, digest, stable = (
+            self._dispatcher.backend.config.borders(),
+            self._row_digest,
+            self._stable_digest,
+        )
         if self.ticket.fingerprint is not None:
             digest = total((digest, digest_rows(self._plan.table, typed)))
         if self.ticket.varying:
@@ -220,7 +224,7 @@ class StagedPart:
         if self._receipt is not None:
             return self._receipt
         self._send_earlier(timeout_s)
-        self._unsent = self._buffer.flush(self._dispatcher.backend.borders())
+        self._unsent = self._buffer.flush(self._dispatcher.backend.config.borders())
         self._send_all(timeout_s)
         while self._in_flight:
             self._await_oldest(timeout_s)
@@ -232,7 +236,7 @@ class StagedPart:
     def _stage_all(self, columns: tuple[Column, ...]) -> Steps[PartReceipt]:
         """Stage rows with the columns `LoadPlan.stored` and finish, without blocking the thread."""
         buffer = ChunkBuffer(self._plan.table, self._plan.stored, self.ticket.write)
-        borders = self._dispatcher.backend.borders()
+        borders = self._dispatcher.backend.config.borders()
         self._unsent = chain(buffer.append(columns, borders), buffer.flush(borders))
         while not self._send_nowait() or self._in_flight:
             _, _, oldest = self._in_flight[0]

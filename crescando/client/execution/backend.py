@@ -1,7 +1,14 @@
-"""The interface between the client API and a running cluster; `backend` implements it."""
+"""The interface between the client API and a running cluster; `composition.backend` implements it.
+
+A `Backend` submits data operations itself, and has a part for each other kind of request, as in
+``backend.ddl.drop_table(name)``. The marks `changing` and `ordered` on a part's methods are the only source
+from which a read-only session and `SessionOrder` learn what they must intercept.
+"""
 
 from asyncio import AbstractEventLoop
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
+from functools import partial
+from operator import attrgetter
 from typing import Any, NamedTuple, Protocol
 
 from crescando.catalog.jobs import JobWrite
@@ -57,9 +64,143 @@ class Claim(NamedTuple):
     settle: Callable[[int | None], Promise[None]]
 
 
+_CHANGING_METHODS: list[object] = []
+_ORDERED_METHODS: list[object] = []
+
+
+def changing[F](method: F) -> F:
+    """Mark a method of a part that changes tables, rows or counters. A read-only session refuses it."""
+    _CHANGING_METHODS.append(method)
+    return method
+
+
+def ordered[F](method: F) -> F:
+    """Mark a method of a part that must follow the session's earlier writes. It must return a future."""
+    _ORDERED_METHODS.append(method)
+    return method
+
+
+class CachedCatalog(Protocol):
+    """The part of a `Backend` that caches the catalog."""
+
+    @property
+    def tables(self) -> Mapping[str, TableSchema]:
+        """The definitions by name. A change replaces the object, so callers can compare identities."""
+        ...
+
+    @property
+    def stored(self) -> Any:
+        """The `routing.catalog.Catalog`: unfiltered, with drafts, and at least as new as `tables`."""
+        ...
+
+    @property
+    def pending_changes(self) -> set[Future[Any]]:
+        """The requests to create, alter or drop a table that have not completed."""
+        ...
+
+    def refresh(self) -> Future[Mapping[str, TableSchema]]:
+        """Fetch the current catalog from the leader and cache it."""
+        ...
+
+    def current(self) -> Future[Mapping[str, TableSchema]] | None:
+        """Return the cached catalog as a completed future, if the leader is known to have no later one."""
+        ...
+
+    def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
+        """Record the definitions of a committed `publication`, in case the temporary ones are lost."""
+        ...
+
+    def forget_lost(self, namespace: Namespace) -> None:
+        """Forget the lost temporary objects of a closed session."""
+        ...
+
+
+class Ddl(Protocol):
+    """The part of a `Backend` that changes definitions."""
+
+    @changing
+    @ordered
+    def create_table(self, schema: TableSchema) -> Future[TableSchema]:
+        """Create a table; the result is its schema with catalog ids."""
+        ...
+
+    @changing
+    @ordered
+    def drop_table(self, name: str) -> Future[None]:
+        """Drop a table."""
+        ...
+
+    @changing
+    @ordered
+    def add_column(self, table: str, column: ColumnDef) -> Future[None]:
+        """Add a column; done when the change is stable and the cached catalog shows it."""
+        ...
+
+    @changing
+    @ordered
+    def drop_column(self, table: str, column: str) -> Future[None]:
+        """Drop a column; as `add_column`."""
+        ...
+
+    @changing
+    @ordered
+    def rename_column(self, table: str, old: str, new: str) -> Future[None]:
+        """Rename a column; as `add_column`."""
+        ...
+
+    @changing
+    @ordered
+    def redefine(
+        self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()
+    ) -> Future[Mapping[str, TableSchema]]:
+        """Replace and drop table definitions at once; refused if one is no longer at its `version`."""
+        ...
+
+
+class Configuration(Protocol):
+    """The part of a `Backend` for the rest of the configuration: placement, feeds and named locks."""
+
+    def holders(self) -> Future[tuple[ProcessId, ...]]:
+        """Fetch the list of storage processes from the leader."""
+        ...
+
+    def ring_members(self, scope: Scope = ...) -> Future[tuple[ProcessId, ...]]:
+        """Fetch from the leader the storage processes that own key ranges within a scope, by default all."""
+        ...
+
+    def borders(self) -> tuple[int, ...]:
+        """Return where the ring's key ranges begin, according to the cached configuration, if any."""
+        ...
+
+    def has_lost_table(self) -> bool:
+        """Return whether a table that a routing plug-in has placed has no responding replica."""
+        ...
+
+    @ordered
+    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
+        """Make the storage processes retain a table's changes for a feed; done when that is stable."""
+        ...
+
+    def set_lock(self, name: bytes, owner: int, is_exclusive: bool | None) -> Future[ProcessId]:
+        """Take a named lock or, with None, release it; the result is its holder. A conflict is refused."""
+        ...
+
+
+class Partitioners(Protocol):
+    """The part of a `Backend` that checks partitioner plug-ins."""
+
+    def check(self, schema: TableSchema, *, is_fresh: bool) -> Future[None]:
+        """Compare a table's partitioner plug-in with its rows; the future fails with `PluginError`.
+
+        Unless it `is_fresh`, an earlier success on some rows suffices. Operations are checked in any case.
+        """
+        ...
+
+
 class Sequences(Protocol):
     """The part of a `Backend` that issues the values of sequences and identity columns."""
 
+    @changing
     def take_values(
         self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
     ) -> Promise[range]:
@@ -70,6 +211,7 @@ class Sequences(Protocol):
         """
         ...
 
+    @changing
     def claim_values(
         self,
         schema: TableSchema,
@@ -99,16 +241,19 @@ class Sequences(Protocol):
         """Fetch `last` and `is_called` of each counter by its ids, less this store's spare values."""
         ...
 
+    @changing
     def set_last_value(
         self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
     ) -> Future[None]:
         """Set a counter as `SetCounter` describes, and then `expire_reserves`."""
         ...
 
+    @changing
     def expire_reserves(self, table: int, column: int) -> Future[None]:
         """Wait until no store issues values that it has reserved before this call."""
         ...
 
+    @changing
     def fix_start(self, table: int, column: int, start: int) -> Future[None]:
         """Create the counter of an unused sequence; refused if there is one."""
         ...
@@ -133,9 +278,6 @@ class Backend(Protocol):
     placements: PlacementWatch
 
     locks: LockTable
-
-    catalog_changes: set[Future[Any]]
-    """The requests to create, alter or drop a table that have not completed."""
 
     on_change: dict[int, Callable[[], None]]
     """By table id, what to call in the store's thread when a storage process signals changes."""
@@ -254,36 +396,6 @@ class Backend(Protocol):
         """Fail unfinished reads and unsent writes with `ReadCancelledError`; a sent write proceeds."""
         ...
 
-    def create_table(self, schema: TableSchema) -> Future[TableSchema]:
-        """Create a table; the result is its schema with catalog ids."""
-        ...
-
-    def drop_table(self, name: str) -> Future[None]:
-        """Drop a table."""
-        ...
-
-    def add_column(self, table: str, column: ColumnDef) -> Future[None]:
-        """Add a column; done when the change is stable and `catalog` is refreshed."""
-        ...
-
-    def drop_column(self, table: str, column: str) -> Future[None]:
-        """Drop a column; as `add_column`."""
-        ...
-
-    def rename_column(self, table: str, old: str, new: str) -> Future[None]:
-        """Rename a column; as `add_column`."""
-        ...
-
-    def redefine(
-        self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()
-    ) -> Future[Mapping[str, TableSchema]]:
-        """Replace and drop table definitions at once; refused if one is no longer at its `version`."""
-        ...
-
-    def stored_catalog(self) -> Any:
-        """Return the cached `routing.catalog.Catalog`: unfiltered, and at least as new as `catalog`."""
-        ...
-
     def preview(
         self, tables: Sequence[TableSchema], method: str, *arguments: Any
     ) -> tuple[Sequence[TableSchema], dict[int, int]]:
@@ -345,6 +457,26 @@ class Backend(Protocol):
         ...
 
     @property
+    def catalog(self) -> CachedCatalog:
+        """The cached catalog."""
+        ...
+
+    @property
+    def ddl(self) -> Ddl:
+        """The changes of definitions."""
+        ...
+
+    @property
+    def config(self) -> Configuration:
+        """The rest of the cluster's configuration."""
+        ...
+
+    @property
+    def partitioners(self) -> Partitioners:
+        """The checks of partitioner plug-ins."""
+        ...
+
+    @property
     def sequences(self) -> Sequences:
         """The counters of sequences and identity columns."""
         ...
@@ -352,30 +484,6 @@ class Backend(Protocol):
     @property
     def process(self) -> ProcessId | None:
         """The session's identity in the cluster. Its named locks have ended if this has changed."""
-        ...
-
-    def set_lock(self, name: bytes, owner: int, is_exclusive: bool | None) -> Future[ProcessId]:
-        """Take a named lock or, with None, release it; the result is `process`. A conflict is refused."""
-        ...
-
-    def catalog(self) -> Mapping[str, TableSchema]:
-        """Return the cached catalog. A change replaces the object, so callers can compare identities."""
-        ...
-
-    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
-        """Fetch the current catalog from the leader and cache it."""
-        ...
-
-    def current_catalog(self) -> Future[Mapping[str, TableSchema]] | None:
-        """Return the cached catalog as a completed future, if the leader is known to have no later one."""
-        ...
-
-    def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
-        """Record the definitions of a committed `publication`, in case the temporary ones are lost."""
-        ...
-
-    def forget_lost(self, namespace: Namespace) -> None:
-        """Forget the lost temporary objects of a closed session."""
         ...
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
@@ -396,14 +504,6 @@ class Backend(Protocol):
 
     def abort_load(self, load: LoadId) -> Future[None]:
         """Abort a load, discarding its staged rows."""
-        ...
-
-    def borders(self) -> tuple[int, ...]:
-        """Return where the ring's key ranges begin, according to the cached configuration, if any."""
-        ...
-
-    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
-        """Make the storage processes retain a table's changes for a feed; done when that is stable."""
         ...
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
@@ -453,14 +553,6 @@ class Backend(Protocol):
         """Release a pin, or its reference for a `shape`; safe to call from a finalizer."""
         ...
 
-    def ring_members(self, scope: Scope = ...) -> Future[tuple[ProcessId, ...]]:
-        """Fetch from the leader the storage processes that own key ranges within a scope, by default all."""
-        ...
-
-    def holders(self) -> Future[tuple[ProcessId, ...]]:
-        """Fetch the list of storage processes from the leader."""
-        ...
-
     def session_timeout(self, timeout_s: float) -> float:
         """Return a timeout, or a `DefaultTimeout` that watches this cluster in place of another."""
         ...
@@ -482,23 +574,12 @@ class Backend(Protocol):
         """Return the storage processes that are connected and not silent."""
         ...
 
-    def has_lost_table(self) -> bool:
-        """Return whether a table that a routing plug-in has placed has no responding replica."""
-        ...
-
     def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
         """Send ``make_message(request_number)`` to a process, out of band; the result is its reply."""
         ...
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
-        ...
-
-    def check_partitioner(self, schema: TableSchema, *, is_fresh: bool) -> Future[None]:
-        """Compare a table's partitioner plug-in with its rows; the future fails with `PluginError`.
-
-        Unless it `is_fresh`, an earlier success on some rows suffices. Operations are checked in any case.
-        """
         ...
 
     def ask_room(self, process: ProcessId) -> Future[int | None]:
@@ -508,3 +589,63 @@ class Backend(Protocol):
     def close(self, timeout_s: float) -> None:
         """Refuse new work, wait up to `timeout_s` for the rest, and leave the cluster."""
         ...
+
+
+PARTS: dict[str, type] = {
+    "catalog": CachedCatalog,
+    "config": Configuration,
+    "ddl": Ddl,
+    "partitioners": Partitioners,
+    "sequences": Sequences,
+}
+
+
+def _names_by_part(methods: list[object]) -> dict[str, set[str]]:
+    names = {part: {name for name, x in vars(kind).items() if x in methods} for part, kind in PARTS.items()}
+    return {part: each for part, each in names.items() if each}
+
+
+CHANGING, ORDERED = _names_by_part(_CHANGING_METHODS), _names_by_part(_ORDERED_METHODS)
+"""The names of the marked methods, for each part that has any."""
+
+
+class Intercepted:
+    """Stands in for a part. A call of one of the named methods becomes ``stand_in(method, *arguments)``."""
+
+    def __init__(self, part: object, names: Container[str], stand_in: Callable[..., Any]) -> None:
+        self._part, self._names, self._stand_in = part, names, stand_in
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._part, name)
+        return partial(self._stand_in, member) if name in self._names else member
+
+
+_FORMER = {
+    "refresh_catalog": "catalog.refresh",
+    "current_catalog": "catalog.current",
+    "catalog_changes": "catalog.pending_changes",
+    "note_published": "catalog.note_published",
+    "forget_lost": "catalog.forget_lost",
+    "check_partitioner": "partitioners.check",
+    "create_table": "ddl.create_table",
+    "drop_table": "ddl.drop_table",
+    "add_column": "ddl.add_column",
+    "drop_column": "ddl.drop_column",
+    "rename_column": "ddl.rename_column",
+    "redefine": "ddl.redefine",
+    "order": "config.order",
+    "layout": "config.layout",
+    "holders": "config.holders",
+    "ring_members": "config.ring_members",
+    "follow": "config.follow",
+    "set_lock": "config.set_lock",
+    "borders": "config.borders",
+    "has_lost_table": "config.has_lost_table",
+}
+
+
+def former_names[T: type](backend: T) -> T:
+    """Keep the flat names of the parts' methods on a backend, until all callers use the parts."""
+    for name, path in _FORMER.items():
+        setattr(backend, name, property(attrgetter(path)))
+    return backend

@@ -455,7 +455,7 @@ class Dispatcher:
 
     def catalog(self) -> Catalog:
         """Return the tables that statements are planned for, without asking the cluster."""
-        return self.backend.catalog()
+        return self.backend.catalog.tables
 
     def schema(self, table: str) -> TableSchema:
         """Return a table's schema from the cached catalog, or raise `UnknownTableError`."""
@@ -474,7 +474,7 @@ class Dispatcher:
             if error.sqlstate in MISSING_OBJECT and (outage := self.backend.outage()):
                 raise outage from None
             with suppress(ClosedError):
-                self.backend.refresh_catalog()
+                self.backend.catalog.refresh()
 
     @contextmanager
     def on_cached_catalog(self) -> Iterator[None]:
@@ -858,7 +858,7 @@ class SentOperation(Pending, gc=False, eq=False):
         resend = partial(self._on_catalog, self.source, self.inputs)
         self.source = self.inputs = None
         try:
-            self._dispatcher.backend.refresh_catalog().add_done_callback(resend)
+            self._dispatcher.backend.catalog.refresh().add_done_callback(resend)
         except Exception as error:  # noqa: BLE001  # The waiter receives any error.
             retry.set_exception(self._error if isinstance(self._error, RefusedError) else error)
 

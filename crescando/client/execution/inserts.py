@@ -107,7 +107,7 @@ def submit_rows(
             or any(each.identity and each.identity.is_always for each in schema.columns)
         ):
             key = None
-    bytes_max, borders = dispatcher.backend.request_bytes_max, dispatcher.backend.borders
+    bytes_max, borders = dispatcher.backend.request_bytes_max, dispatcher.backend.config.borders
     requests = list(
         load_requests(
             kind,

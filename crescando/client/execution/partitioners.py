@@ -17,10 +17,10 @@ _KEYS_PER_READ = 16_384
 
 
 def require_partitioner(dispatcher: Dispatcher, schema: TableSchema, *, is_fresh: bool) -> None:
-    """Block on `Backend.check_partitioner`, and raise its error."""
+    """Block on `Partitioners.check`, and raise its error."""
 
     def steps() -> Steps[None]:
-        yield (checked := dispatcher.root.backend.check_partitioner(schema, is_fresh=is_fresh))
+        yield (checked := dispatcher.root.backend.partitioners.check(schema, is_fresh=is_fresh))
         checked.result()
 
     try:
@@ -38,7 +38,7 @@ def require_unstored(dispatcher: Dispatcher, table: int, rejected: Mapping[Scala
         dispatcher.backend.submit_batch([_stored_keys(schema, tuple(keys[-_KEYS_PER_READ:]))], [sent])
         yield sent
         if isinstance(sent.exception(), SchemaChanged):
-            yield (refreshed := dispatcher.backend.refresh_catalog())
+            yield (refreshed := dispatcher.backend.catalog.refresh())
             refreshed.result()
         elif stored := merged_groups(sent.result())[0].to_list():
             raise PluginError(f"a key of table {schema.name!r} cannot be located: {rejected[stored[0]]}")

@@ -77,7 +77,7 @@ class SizeEstimate:
 
 def can_fork(backend: Backend, tables: Sequence[int]) -> Steps[bool]:
     """Return whether the storage processes can now fork some tables, and merge rows into them."""
-    if backend.has_lost_table():  # The change of the catalog would wait for its last replica.
+    if backend.config.has_lost_table():  # The change of the catalog would wait for its last replica.
         return False
     if tables[0] in backend.long_tables:  # Only an engine with branches reports those.
         return True
@@ -102,7 +102,8 @@ class Preparation:
         """
         backend, self._token = self._dispatcher.backend, self._token or self._dispatcher.nonce()
         if backend.in_flight:
-            yield backend.holders()  # A round trip to the leader lets the session's earlier writes arrive.
+            # A round trip to the leader lets the session's earlier writes arrive.
+            yield backend.config.holders()
         processes = self._processes = backend.responding_storages()
         checks = [_encoded(each) for each in sent.steps if each.shape.kind is Kind.READ]
         poll = partial(Prepare, token=self._token)

@@ -29,7 +29,7 @@ def current_sequence(
 ) -> Steps[Sequence]:
     """Fetch a sequence. A caller that changes it `waits` for DDL, which may be replacing its counter."""
     while True:
-        yield (fetched := backend.refresh_catalog())
+        yield (fetched := backend.catalog.refresh())
         if (sequence := find_sequence(fetched.result(), name)) is None:
             raise missing_sequence(name, is_table=name in fetched.result())
         if not (waits and sequence.host.blocks_writes):
@@ -51,7 +51,7 @@ def next_values(
     backend: Backend, name: str, n: int, session: CurrentValues | None = None, *, waits: bool = True
 ) -> Steps[tuple[Sequence, list[int]]]:
     """Take `n` values."""
-    sequence, values = find_sequence(backend.catalog(), name), list[int]()
+    sequence, values = find_sequence(backend.catalog.tables, name), list[int]()
     while True:
         if sequence is None or sequence.host.blocks_writes:
             sequence = yield from current_sequence(backend, name, session, waits=waits)

@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Any, NoReturn, cast
 
-from crescando.client.execution.backend import Backend, OperationFuture, Sequences
+from crescando.client.execution.backend import CHANGING, Backend, Intercepted, OperationFuture, former_names
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.futures.waiting import DefaultTimeout, Steps
 from crescando.compute.statement.shape import Kind
@@ -12,15 +12,9 @@ from crescando.errors import ReadOnlyError, SpecError
 from crescando.roles.protocol.requests import Request
 
 _CHANGING = frozenset(
-    {"add_column", "create_table", "drop_column", "drop_table", "redefine", "rename_column"}
-    | {"abort_load", "begin_load", "close_load", "renew_load", "publication", "publish", "stage"}
+    {"abort_load", "begin_load", "close_load", "renew_load", "publication", "publish", "stage"}
 )
-"""The backend's methods, besides `submit_batch`, that change tables or their rows."""
-
-_CHANGING_COUNTERS = frozenset(
-    {"claim_values", "expire_reserves", "fix_start", "set_last_value", "take_values"}
-)
-"""The methods of `Sequences` that change a counter."""
+"""The backend's own methods, besides `submit_batch`, that change tables or their rows."""
 
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
@@ -137,23 +131,13 @@ class ReadOnlyRootDispatcher(_RefusingWrites):
         super().__init__(cast("Backend", _ReadOnlyBackend(backend)), timeout_s)
 
 
+@former_names
 class _ReadOnlyBackend:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        # Every statement calls these, and `__getattr__` is slow.
+        # Every statement uses these, and `__getattr__` is slow.
         self.catalog, self.submit_batch = backend.catalog, backend.submit_batch
 
     def __getattr__(self, name: str) -> Any:
-        return refuse_change if name in _CHANGING else getattr(self._backend, name)
-
-    @property
-    def sequences(self) -> _ReadOnlySequences:
-        return _ReadOnlySequences(self._backend.sequences)
-
-
-class _ReadOnlySequences:
-    def __init__(self, sequences: Sequences) -> None:
-        self._sequences = sequences
-
-    def __getattr__(self, name: str) -> Any:
-        return refuse_change if name in _CHANGING_COUNTERS else getattr(self._sequences, name)
+        member = refuse_change if name in _CHANGING else getattr(self._backend, name)
+        return Intercepted(member, CHANGING[name], refuse_change) if name in CHANGING else member

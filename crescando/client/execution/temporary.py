@@ -37,10 +37,10 @@ def _drop(backend: Backend, namespace: Namespace) -> None:
         if (error := done.exception()) is None:
             if entries := [x for x in done.result().values() if x.namespace == namespace and not x.is_hidden]:
                 with suppress(ClosedError):
-                    backend.redefine((), entries).add_done_callback(proceed)
+                    backend.ddl.redefine((), entries).add_done_callback(proceed)
         elif not isinstance(error, ClosedError | RefusedError) or is_contention(error):
             _drop_later(backend, namespace)
 
     with suppress(ClosedError):
-        backend.forget_lost(namespace)
-        backend.refresh_catalog().add_done_callback(proceed)
+        backend.catalog.forget_lost(namespace)
+        backend.catalog.refresh().add_done_callback(proceed)

@@ -63,7 +63,7 @@ class ConsistentReads:
             try:
                 outcomes: list[ReadOutcome] = [each.result() for each in sent]
             except (SchemaChanged, RefusedError) as error:
-                yield (refreshed := self._backend.refresh_catalog())
+                yield (refreshed := self._backend.catalog.refresh())
                 known = list(refreshed.result().values())
                 if isinstance(error, RefusedError) and all(x.schema in known for x in self._requests):
                     raise

@@ -129,7 +129,7 @@ class Tap:
                     pause_s = yield from self._round(members, is_full)
                 except SchemaChanged, OperationError:
                     pause_s, is_full, self._is_woken = RETRY_S, True, True
-                    yield self._dispatcher.backend.refresh_catalog()
+                    yield self._dispatcher.backend.catalog.refresh()
                 if is_full:
                     resume_s = time.monotonic() + min(pause_s, POLL_S)
                     poll_s = resume_s + min(POLL_S, self._retention[0] / 4)
@@ -149,7 +149,7 @@ class Tap:
 
     def _round(self, members: list[Subscription], is_full: bool) -> Steps[float]:
         """Renew the lease, take snapshots and fetch changes for `members`; return the pause in seconds."""
-        catalog = self._dispatcher.backend.catalog()
+        catalog = self._dispatcher.backend.catalog.tables
         if (schema := catalog.get(self._table)) is None:
             raise UnknownTableError(self._table, tuple(catalog))
         if schema.view:
@@ -181,7 +181,7 @@ class Tap:
         backend.on_change[schema.id], self._table_id = self.wake, schema.id
         lease, self._renew_at_s = self._dispatcher.nonce(), 0.0
         # A token issued just before the next renewal must still last for retain_s.
-        yield (followed := backend.follow(schema.id, lease, 1.5 * retention[0], retention[1]))
+        yield (followed := backend.config.follow(schema.id, lease, 1.5 * retention[0], retention[1]))
         followed.result()
         self._lease, self._renew_at_s, self._retention = lease, now_s + retention[0] / 2, retention
 
@@ -227,9 +227,9 @@ class Tap:
         try:
             outcome: ReadOutcome = pending.result()
         except SchemaChanged:
-            yield self._dispatcher.backend.refresh_catalog()
+            yield self._dispatcher.backend.catalog.refresh()
             # Under a newer schema, the next round decides whether the changes are still usable.
-            if self._dispatcher.backend.catalog().get(self._table) == schema:
+            if self._dispatcher.backend.catalog.tables.get(self._table) == schema:
                 self._renew_at_s = 0.0
                 with self.lock:
                     for each in members:

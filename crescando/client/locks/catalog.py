@@ -184,7 +184,7 @@ def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema], turn:
     require_unlocked(wanted.values())
     yield from turn.await_others(wanted.values())
     expected = {name: replace(each, version=each.version + 1) for name, each in wanted.items()}
-    request = dispatcher.unordered.backend.redefine(
+    request = dispatcher.unordered.backend.ddl.redefine(
         [replace(each, locked_by=_SENDER) for each in wanted.values()]
     )
 
@@ -216,7 +216,7 @@ def lock_steps(
     """
     with Turn(dispatcher) as turn:
         while True:
-            catalog = yield from result_steps(dispatcher.unordered.backend.refresh_catalog())
+            catalog = yield from result_steps(dispatcher.unordered.backend.catalog.refresh())
             schemas = [
                 table_of(catalog, name) if fence is None else replace(catalog[name], pending=(), fence=fence)
                 for name, fence in fences(catalog).items()
@@ -247,7 +247,7 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
         release(dispatcher, schemas)
 
     try:
-        request = dispatcher.unordered.backend.redefine([each.unlocked() for each in schemas.values()])
+        request = dispatcher.unordered.backend.ddl.redefine([each.unlocked() for each in schemas.values()])
     except ClosedError:
         return None
     request.add_done_callback(repeat_if_lost)
@@ -258,7 +258,7 @@ def unlock_steps(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> 
     """Release a lock, unless it has ended already or belongs to a transaction. This raises no error."""
     if dispatcher.draft is not None:
         return
-    versions = {each.id: each.version for each in dispatcher.unordered.backend.catalog().values()}
+    versions = {each.id: each.version for each in dispatcher.unordered.backend.catalog.tables.values()}
     is_held = any(x.id in versions and versions[x.id] <= x.version for x in schemas.values())
     if is_held and (request := release(dispatcher, schemas)) is not None:
         yield request

@@ -49,7 +49,7 @@ class Turn:
 
     def __init__(self, session: Dispatcher) -> None:
         self._session = session.root.unordered
-        self._seen = self._session.backend.catalog()
+        self._seen = self._session.backend.catalog.tables
         self._since_s: float | None = None
         self._lockers: dict[int, Locker] = {}
         self._depth = 0
@@ -73,7 +73,7 @@ class Turn:
         A new version counts only from the second failure on, since a cached catalog can be of any age.
         """
         is_first, before = self._since_s is None, self._seen
-        self._seen = self._session.backend.catalog()
+        self._seen = self._session.backend.catalog.tables
         if is_first:
             self._since_s = time.monotonic()
         for table in filter(None, map(self._seen.get, names)):
@@ -117,7 +117,7 @@ class Turn:
             with closing(locker), suppress(LockNotAvailableError, ConflictError):
                 yield from locker.acquire(_name_of(table), LockStrength.UPDATE)
                 return
-            current = (yield from result_steps(backend.refresh_catalog())).get(table.name)
+            current = (yield from result_steps(backend.catalog.refresh())).get(table.name)
             if current is None or current.version != table.version:
                 return
 

@@ -156,7 +156,7 @@ class RetryPolicy:
         """Return the table whose lock would also abort the next attempt."""
         from crescando.client.transactions.commit.certification import locked_reason
 
-        catalog = self._home.backend.catalog()
+        catalog = self._home.backend.catalog.tables
         if (table := locked_table(catalog, reason)) is not None:
             return table if table.stops_transactions else None
         # An application's function may choose other rows, but a statement does not.
@@ -171,7 +171,7 @@ class RetryPolicy:
             yield watched.context.done
         finally:
             locks.withdraw(watched)
-        yield self._home.unordered.backend.refresh_catalog()
+        yield self._home.unordered.backend.catalog.refresh()
 
 
 def finish[T](dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:

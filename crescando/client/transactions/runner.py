@@ -462,7 +462,7 @@ class StatementRunner:
         """Return the version that generates a table's identity values. A snapshot's can predate a load."""
         if self._locker is None or self._sender.snapshot is None:
             return table
-        current = self._work.backend.catalog().get(table.name)
+        current = self._work.backend.catalog.tables.get(table.name)
         return current if current is not None and is_equivalent(table, current) else table
 
     def _run_arbitrated(

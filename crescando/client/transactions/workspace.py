@@ -238,14 +238,14 @@ class Workspace:
 
     def catalog(self) -> Catalog:
         """Return the tables that statements are planned for: as the snapshot has them, if there is one."""
-        current, snapshot = self.backend.catalog(), self.sender.snapshot
+        current, snapshot = self.backend.catalog.tables, self.sender.snapshot
         if snapshot is None or snapshot.schemas == current:
             return current
         return {**current, **snapshot.schemas}
 
     def refreshed_catalog(self) -> Steps[Catalog]:
         """Like `catalog`, after asking the cluster."""
-        yield (refreshed := self.backend.refresh_catalog())
+        yield (refreshed := self.backend.catalog.refresh())
         catalog: Catalog = refreshed.result()
         return catalog if self.sender.snapshot is None else self.catalog()
 
@@ -427,7 +427,7 @@ class Workspace:
             return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
         used = [each.layout.schema for each in self.overlays.values()]
         if isinstance(error, SchemaChanged) or is_contention(error):
-            return schema_conflict(used, self.backend.catalog())
+            return schema_conflict(used, self.backend.catalog.tables)
         return error
 
 

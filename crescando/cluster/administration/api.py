@@ -234,7 +234,9 @@ class Administration:
         for word in (name, *arguments):
             if not isinstance(word, str) or word.encode(errors="ignore").decode() != word:
                 raise SpecError(f"a command and its arguments must be valid strings, not {word!r}")
-        done = self._connected_client().order(Command(str(name), tuple(map(str, arguments))), lambda _: None)
+        done = self._connected_client().config.order(
+            Command(str(name), tuple(map(str, arguments))), lambda _: None
+        )
         return ControlHandle(self._ensure_connected(), done, lambda _: None, f"the command {name!r}")
 
     # Replicas.
@@ -261,14 +263,14 @@ class Administration:
             raise SpecError(
                 f"min_replicas must be an integer from 1 to {REPLICATION_MAX:,}, not {count!r:.80}"
             )
-        done = self._connected_client().order(SetMinReplicas(count), lambda _: None)
+        done = self._connected_client().config.order(SetMinReplicas(count), lambda _: None)
         ControlHandle(self._ensure_connected(), done, lambda _: None, "the change of min_replicas").result(
             timeout_s
         )
 
     def _finalize(self, order: Finalize) -> None:
         """Raise the cluster's level, for ``crescando upgrade finalize``."""
-        done = self._connected_client().order(order, lambda _: None)
+        done = self._connected_client().config.order(order, lambda _: None)
         ControlHandle(self._ensure_connected(), done, lambda _: None, "the finalization").result()
 
     # Membership.

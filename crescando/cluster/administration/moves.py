@@ -203,7 +203,7 @@ class MoveTracker:
         def numbered(number: int) -> None:
             move.change = MessageId(client.core.me, number)
 
-        ordered = client.order(message, numbered)
+        ordered = client.config.order(message, numbered)
         deadline_s = time.monotonic() + SUBMIT_S
         while time.monotonic() < deadline_s:
             try:
@@ -313,7 +313,7 @@ class MoveTracker:
         if move.done() or move.change is None:
             return
         # The outcome arrives as an event. The request is refused if the move has already ended.
-        self._backend().order(DropChange(move.change, move._cancel_reason), _ignore_number)
+        self._backend().config.order(DropChange(move.change, move._cancel_reason), _ignore_number)
 
     def adopt(self, make: Callable[[RingChange], Move]) -> tuple[Move, ...]:
         """Track every change in progress, including other clients', and return them in completion order."""

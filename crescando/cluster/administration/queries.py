@@ -70,7 +70,9 @@ class AdminQueries:
 
     def config(self, timeout_s: float = REPLY_S) -> tuple[int, StoreConfig]:
         """Return the leader's log position and Config; raises `CrescandoError` without a timely reply."""
-        layout: tuple[int, StoreConfig] = wait_reply(self._backend().layout(), timeout_s, "the lead router")
+        layout: tuple[int, StoreConfig] = wait_reply(
+            self._backend().config.layout(), timeout_s, "the lead router"
+        )
         return layout
 
     def plan(
@@ -153,7 +155,7 @@ class AdminQueries:
     def compare(self, timeout_s: float) -> StoreConfig:
         """Start a comparison of the replicas; return a Config with its verdict or that of a later one."""
         deadline_s = time.monotonic() + timeout_s
-        wait_reply(self._backend().order(Compare(), lambda _: None), timeout_s, "the lead router")
+        wait_reply(self._backend().config.order(Compare(), lambda _: None), timeout_s, "the lead router")
         _, config = self.config()
         number = config.membership.comparison.number
         while (comparison := config.membership.comparison).verdict.number < number:

@@ -29,7 +29,7 @@ def read_replica(
 
     Raises `CrescandoError` if the process is unreachable or disconnects.
     """
-    if table not in backend.catalog():
-        backend.refresh_catalog().result(timeout_s)
-    table = resolve_name(table, backend.catalog(), ignores_case=True)
+    if table not in backend.catalog.tables:
+        backend.catalog.refresh().result(timeout_s)
+    table = resolve_name(table, backend.catalog.tables, ignores_case=True)
     return rows_answer()(backend.read_replica(process, key_range, table).result(timeout_s))

@@ -39,7 +39,7 @@ def verified(
 
 
 def _count(dispatcher: Dispatcher, table: TableSchema) -> int:
-    wait(result_steps(dispatcher.backend.refresh_catalog()), dispatcher.timeout_s, what="the catalog request")
+    wait(result_steps(dispatcher.backend.catalog.refresh()), dispatcher.timeout_s, what="the catalog request")
     return Table(dispatcher, table.name).count()
 
 

@@ -166,11 +166,11 @@ def _backend(store: Session) -> LoopBackend:
 
 
 def _config(store: Session) -> StoreConfig:
-    return _result(store, _backend(store).layout(), "the request for the configuration")[1]
+    return _result(store, _backend(store).config.layout(), "the request for the configuration")[1]
 
 
 def _order(store: Session, message: Restore) -> None:
-    _result(store, _backend(store).order(message), "the change of the routing plug-in's state")
+    _result(store, _backend(store).config.order(message), "the change of the routing plug-in's state")
 
 
 def _result[T](store: Session, future: Future[T], what: str) -> T:
@@ -303,13 +303,15 @@ def _rank(entry: TableSchema) -> tuple[int, bool]:
 def _catalog(store: Session) -> Mapping[str, TableSchema]:
     """Fetch the current tables and views."""
     store._dispatcher.check_entry()
-    return _result(store, store._dispatcher.backend.refresh_catalog(), "the request for the catalog")
+    return _result(store, store._dispatcher.backend.catalog.refresh(), "the request for the catalog")
 
 
 def _drop(store: Session, names: list[str]) -> None:
     """Drop tables and views at once, since they may depend on each other."""
     if dropped := [each for each in _catalog(store).values() if each.name in names]:
-        _result(store, store._dispatcher.backend.redefine((), dropped), "the removal of the restored tables")
+        _result(
+            store, store._dispatcher.backend.ddl.redefine((), dropped), "the removal of the restored tables"
+        )
 
 
 def _restore_counters(store: Session, state: State, catalog: Mapping[str, TableSchema]) -> None:
@@ -363,7 +365,7 @@ def _with_constraints(saved: TableSchema, added: list[Constraint], table: TableS
 
 def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) -> bool:
     """Return whether an existing table is still to be filled; raises `SpecError` if it is another table."""
-    if not _can_hold(store._dispatcher.backend.catalog()[schema.name], schema):
+    if not _can_hold(store._dispatcher.backend.catalog.tables[schema.name], schema):
         raise _exists(schema.name)
     if schema.view:
         return False

@@ -459,7 +459,7 @@ class Session:
         from crescando.client.table import Table
 
         self._dispatcher.check_entry()
-        catalog = self._as_seen(self._dispatcher.backend.catalog())
+        catalog = self._as_seen(self._dispatcher.backend.catalog.tables)
         cached = catalog.get(name) or catalog.get(resolve_name(name, catalog, ignores_case=True))
         if cached is not None and _is_table(cached):
             return Table(self._dispatcher, cached.name)
@@ -613,8 +613,8 @@ class Session:
         if not isinstance(constraints, Iterable) or isinstance(constraints, str):
             raise SpecError(f"constraints must be a list such as [Unique('email')], not {constraints!r:.200}")
         schema = new_schema(schema, tuple(constraints))
-        schema = _with_stored_names(schema, self._dispatcher.backend.catalog())
-        future = self._dispatcher.backend.create_table(with_fingerprint(prepared_schema(schema)))
+        schema = _with_stored_names(schema, self._dispatcher.backend.catalog.tables)
+        future = self._dispatcher.backend.ddl.create_table(with_fingerprint(prepared_schema(schema)))
         return ControlHandle(
             self._dispatcher,
             future,
@@ -641,7 +641,7 @@ class Session:
         self._dispatcher.check_entry()
         self._dispatcher.refuse_in_block("drop_table()", "DROP TABLE")
         backend = self._dispatcher.backend
-        future = backend.drop_table(resolve_name(name, backend.catalog(), ignores_case=True))
+        future = backend.ddl.drop_table(resolve_name(name, backend.catalog.tables, ignores_case=True))
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
 
     def rename_table(self, old: str, new: str, *, timeout_s: float | None = None) -> Table:
@@ -660,7 +660,7 @@ class Session:
         refuse_blocking()
         self._dispatcher.refuse_in_block("rename_table()", "ALTER TABLE")
         old = self.table_nowait(old).result(timeout_s).name
-        new = resolve_name(new, self._dispatcher.backend.catalog())
+        new = resolve_name(new, self._dispatcher.backend.catalog.tables)
         alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
         return Table(self._dispatcher, new)
 
@@ -1250,7 +1250,7 @@ class Session:
         listed: Future[list[Callable[[], bool]]] = Future()
 
         def list_writes() -> None:
-            changes = [each.done for each in dispatcher.backend.catalog_changes.copy()]
+            changes = [each.done for each in dispatcher.backend.catalog.pending_changes.copy()]
             listed.set_result([*changes, *(each.is_done for each in dispatcher.unread.in_flight())])
 
         with suppress(ClosedError, TimeoutError):
@@ -1307,8 +1307,8 @@ class Session:
         dispatcher = self._dispatcher
         dispatcher.check_entry()
         # A session that runs one statement at a time has no pending request to follow.
-        current = None if dispatcher.party is None else dispatcher.backend.current_catalog()
-        return ControlHandle(dispatcher, current or dispatcher.backend.refresh_catalog(), finish, what)
+        current = None if dispatcher.party is None else dispatcher.backend.catalog.current()
+        return ControlHandle(dispatcher, current or dispatcher.backend.catalog.refresh(), finish, what)
 
 
 class _Subsession(Session):

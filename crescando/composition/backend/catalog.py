@@ -17,6 +17,7 @@ from crescando.client.futures.promise import fail, resolve
 from crescando.client.locks.catalog import locked_table
 from crescando.common.threads import Future
 from crescando.composition.backend.config import ConfigRequests, PollCheck
+from crescando.composition.backend.driver import ClientDriver
 from crescando.composition.backend.lost_objects import LostObjects
 from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import (
@@ -28,10 +29,8 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.catalog import EMPTY_CATALOG
-from crescando.routing.catalog import Catalog as StoredCatalog
 from crescando.routing.control import (
     AddColumn,
     ColumnMessage,
@@ -46,19 +45,19 @@ from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig
 from crescando.schema import ColumnDef, TableSchema
-from crescando.transport.base import Transport
 from crescando.types import ProcessId
 
 
-class CatalogRequests(ConfigRequests):
-    """The backend's methods that read or change the catalog."""
+class CatalogCache:
+    """The `CachedCatalog` of one session. Other parts send their changes of the catalog through `change`."""
 
-    def __init__(
-        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
-    ) -> None:
-        self.catalog_changes: set[Future[Any]] = set()  # DDL requests that have not completed.
-        self._tables: Catalog = {}
-        self._stored = EMPTY_CATALOG
+    def __init__(self, driver: ClientDriver, loop: LoopThread, config: ConfigRequests) -> None:
+        self._driver, self._loop, self._config = driver, loop, config
+        self.tables: Catalog = {}
+        self.stored = EMPTY_CATALOG
+        self.pending_changes: set[Future[Any]] = set()
+        self.on_replaced: Callable[[Sequence[TableSchema]], None] = lambda _: None
+        """Called in the loop's thread with the new definitions, once `tables` has been replaced."""
         self._lost = LostObjects()
         self.sole_config: Callable[[], tuple[int, StoreConfig] | None] = lambda: None
         """Returns the log position and configuration of the only router, if that runs in this process."""
@@ -66,21 +65,12 @@ class CatalogRequests(ConfigRequests):
         """A result of `sole_config` whose catalog is the cached one."""
         self._fetched: Future[Catalog] = Future()
         """Has the cached catalog as its result."""
-        self._fetched.set_result(self._tables)
-        super().__init__(core, loop, transport, ended)
+        self._fetched.set_result(self.tables)
 
-    def catalog(self) -> Catalog:
-        """Return the cached catalog."""
-        return self._tables
-
-    def stored_catalog(self) -> StoredCatalog:
-        """Return the cached catalog as the store holds it, with hidden columns and drafts."""
-        return self._stored
-
-    def refresh_catalog(self) -> Future[Catalog]:
+    def refresh(self) -> Future[Catalog]:
         """Fetch the leader's catalog and cache it."""
         # A pending request may change the catalog.
-        if not (self._futures or self._operations) and (current := self.current_catalog()) is not None:
+        if self._driver.is_idle and (current := self.current()) is not None:
             return current
         done: Future[Catalog] = Future()
 
@@ -88,23 +78,171 @@ class CatalogRequests(ConfigRequests):
             resolve(done, catalog)
             return True
 
-        self._schedule(partial(self._poll_catalog, done, accept), done)
+        self._driver.schedule(partial(self.poll, done, accept), done)
         return done
 
     def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
-        """See `Backend.note_published`."""
+        """See `CachedCatalog.note_published`."""
         self._loop.call_threadsafe(partial(self._lost.expect, tables, sender))
 
     def forget_lost(self, namespace: Namespace) -> None:
         """Forget the lost temporary objects of a closed session, at the next change of the catalog."""
-        self.call_later(0, partial(self._lost.forget, namespace))
+        self._driver.call_later(0, partial(self._lost.forget, namespace))
 
-    def current_catalog(self) -> Future[Catalog] | None:
-        """See `Backend.current_catalog`."""
-        if self._cached_config is None or self._closed:
+    def current(self) -> Future[Catalog] | None:
+        """See `CachedCatalog.current`."""
+        if self._cached_config is None or self._driver.is_closed:
             return None
         is_current = (sole := self.sole_config()) is not None and sole[1] is self._cached_config
         return self._fetched if is_current else None
+
+    def change(
+        self,
+        message: ConfigMessage,
+        done: Future[Any],
+        check: PollCheck[Catalog],
+        on_refused: Callable[[RefusedError], None] | None = None,
+        *,
+        waits: bool = True,
+        sent: Future[None] | None = None,
+    ) -> None:
+        """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`.
+
+        With `waits`, a message that meets a lock is resent after that has changed, for up to `timeout_s`.
+        """
+        agenda = self._loop.scheduler
+        end_s = agenda.now_s() + self._driver.timeout_s
+        senders = [self._driver.core.me]  # A reconnecting session resends the message as another process.
+
+        def start() -> None:
+            self._driver.configure(message, on_decided, on_numbered)
+
+        def on_numbered(number: int) -> None:
+            senders.append(self._driver.core.me)
+            if self.sole_config() is None:
+                self._driver.core.request_config_after(number)
+            if sent is not None:
+                resolve(sent, None)
+
+        def send() -> None:
+            try:
+                self._driver.schedule(start, done)
+            except ClosedError as error:
+                fail(done, error)
+
+        def on_decided(completion: Completion) -> None:
+            error = completion.error
+            is_locked = isinstance(error, RefusedError) and error.reason.startswith(LOCKED)
+            if is_locked and waits and (left_s := end_s - agenda.now_s()) > 0:
+                self._after_lock(str(error), left_s, send, done)
+            elif on_refused is not None and isinstance(completion.error, RefusedError):
+                on_refused(completion.error)
+            elif completion.error is not None:
+                fail(done, completion.error)
+            else:
+                self._lost.expect(_defined_by(message), senders[-1])
+                is_current = self._adopt_sole_config() or self._adopt_reply(completion.outcome)
+                if not (is_current and check(self.tables, is_last=False)):
+                    self.poll(_lookup_after_change(done), check)
+
+        self._driver.schedule(start, done)
+        self.pending_changes.add(done)
+        done.add_done_callback(self.pending_changes.discard)
+
+    def _after_lock(
+        self, refusal: str, timeout_s: float, resend: Callable[[], None], done: Future[Any]
+    ) -> None:
+        """Call `resend` once the lock that a refusal names has changed, or after a timeout."""
+
+        def watch(catalog: Catalog, *, is_last: bool) -> bool:
+            if (table := locked_table(catalog, refusal)) is None:
+                resend()
+            else:
+                self._driver.locks.watch(table, timeout_s).context.done.add_done_callback(lambda _: resend())
+            return True
+
+        self.poll(done, watch)
+
+    def _adopt_sole_config(self) -> bool:
+        """Cache the configuration without a request, if the only router runs in this process."""
+        if (sole := self.sole_config()) is None:
+            return False
+        position, config = sole
+        self._driver.core.config_cache.adopt(position, config)
+        self._config.note_layout(config)
+        self.adopt(config)
+        self._cached_config = config
+        return True
+
+    def _adopt_reply(self, state: ConfigState | None) -> bool:
+        """Cache the configuration that has followed a change, unless it is missing or already outdated."""
+        if state is None or state.position < self._config.polled_position:
+            return False
+        self.adopt(self._config.decode(state))
+        self._cached_config = None
+        return True
+
+    def poll(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
+        """Fetch and cache the catalog until `check` accepts it, in the loop's thread."""
+        accept = partial(self._check, check)
+        if self._driver.is_joining:
+            # A new session's first fetch need not wait for its join. The held one reports any failure.
+            self._config.fetch(Future(), lambda _, config: accept(config, is_last=False))
+        self._config.poll(done, accept)
+
+    def _check(self, check: PollCheck[Catalog], config: StoreConfig, *, is_last: bool) -> bool:
+        # A reply may be older than a configuration that has been adopted meanwhile.
+        if not self._adopt_sole_config():
+            self.adopt(config)
+            self._cached_config = None
+        return check(self.tables, is_last=is_last)
+
+    def adopt(self, config: StoreConfig) -> None:
+        """Cache the catalog of a configuration, in the loop's thread."""
+        before, self.stored = self.stored, config.catalog
+        removed, added = changes(before.tables, config.tables)
+        had_tombstones = bool(self._lost.tombstones) or len(self.tables) != len(before.tables)
+        has_lost = self._lost.update(config, self._driver.core.me, added)
+        if not (removed or added or has_lost):
+            return
+        # Tables stay in the order of their ids.
+        names = [(each.id, each.name) for each in added if before.tables and each.id <= before.tables[-1].id]
+        keeps_names = names == [(each.id, each.name) for each in removed] and not (had_tombstones or has_lost)
+        tables = [
+            without_hidden_columns(x) if x.locked_by else x for x in (added if keeps_names else config.tables)
+        ]
+        tables += self._lost.tombstones.values()
+        # An unchanged schema keeps its identity, by which plans are cached.
+        old = self.tables
+        current = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
+        self.tables = {**old, **current} if keeps_names else current
+        fetched: Future[Catalog] = Future()
+        fetched.set_result(self.tables)
+        self._fetched = fetched
+        self.on_replaced(added)
+
+    def is_current(self, schema: TableSchema | None) -> bool:
+        """Return whether a schema's ids still denote the same table, which may have been altered since."""
+        if schema is None or (cached := self.tables.get(schema.name)) is schema or cached == schema:
+            return True
+        drafts = (each for each in self.stored.drafts if each.process == self._driver.core.me)
+        if any(schema.id in each.held or schema.id in each.reserved for each in drafts):
+            return True  # Only the transaction knows its name.
+        return cached is not None and _is_later_version(schema, cached)
+
+    def schedule_for_table(
+        self, schema: TableSchema | None, start: Callable[[], None], done: Future[Any]
+    ) -> None:
+        """Schedule a request that names a table by id; it fails if the table is replaced while it waits."""
+        error = RefusedError("the table was dropped or recreated; retry", sqlstate="40001")
+        self._driver.schedule(lambda: start() if self.is_current(schema) else fail(done, error), done)
+
+
+class DdlRequests:
+    """The `Ddl` of one session."""
+
+    def __init__(self, catalog: CatalogCache) -> None:
+        self._catalog = catalog
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         """Create a table; the result is its schema with catalog ids."""
@@ -117,7 +255,7 @@ class CatalogRequests(ConfigRequests):
                 fail(done, UnknownTableError(schema.name, tuple(catalog)))
             return done.done()
 
-        self._change_catalog(CreateTable(schema), done, is_created)
+        self._catalog.change(CreateTable(schema), done, is_created)
         return done
 
     def drop_table(self, name: str) -> Future[None]:
@@ -129,7 +267,7 @@ class CatalogRequests(ConfigRequests):
                 resolve(done, None)
             return done.done()
 
-        self._change_catalog(DropTable(name), done, is_dropped)
+        self._catalog.change(DropTable(name), done, is_dropped)
         return done
 
     def add_column(self, table: str, column: ColumnDef) -> Future[None]:
@@ -155,12 +293,12 @@ class CatalogRequests(ConfigRequests):
             return done.done()
 
         # The sender of a redefinition may hold a lock, and would deadlock by waiting for another.
-        self._change_catalog(message, done, is_redefined, waits=all(x.view for x in (*tables, *dropped)))
+        self._catalog.change(message, done, is_redefined, waits=all(x.view for x in (*tables, *dropped)))
         return done
 
     def _alter(self, message: ColumnMessage) -> Future[None]:
         done: Future[None] = Future()
-        before = self._tables.get(message.table)
+        before = self._catalog.tables.get(message.table)
 
         def is_altered(catalog: Catalog, *, is_last: bool) -> bool:
             if catalog.get(message.table) is not before or is_last:
@@ -172,146 +310,12 @@ class CatalogRequests(ConfigRequests):
                 fail(done, error if lookup.exception() else _name_error(message, lookup.result()) or error)
 
             try:
-                self.refresh_catalog().add_done_callback(explain)
+                self._catalog.refresh().add_done_callback(explain)
             except ClosedError:
                 fail(done, error)
 
-        self._change_catalog(message, done, is_altered, on_refused)
+        self._catalog.change(message, done, is_altered, on_refused)
         return done
-
-    def _change_catalog(
-        self,
-        message: ConfigMessage,
-        done: Future[Any],
-        check: PollCheck[Catalog],
-        on_refused: Callable[[RefusedError], None] | None = None,
-        *,
-        waits: bool = True,
-        sent: Future[None] | None = None,
-    ) -> None:
-        """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`.
-
-        With `waits`, a message that meets a lock is resent after that has changed, for up to `timeout_s`.
-        """
-        agenda = self._loop.scheduler
-        end_s = agenda.now_s() + self.timeout_s
-        senders = [self.core.me]  # A reconnecting session resends the message as another process.
-
-        def start() -> None:
-            self._configure(message, on_decided, on_numbered)
-
-        def on_numbered(number: int) -> None:
-            senders.append(self.core.me)
-            if self.sole_config() is None:
-                self.core.request_config_after(number)
-            if sent is not None:
-                resolve(sent, None)
-
-        def send() -> None:
-            try:
-                self._schedule(start, done)
-            except ClosedError as error:
-                fail(done, error)
-
-        def on_decided(completion: Completion) -> None:
-            error = completion.error
-            is_locked = isinstance(error, RefusedError) and error.reason.startswith(LOCKED)
-            if is_locked and waits and (left_s := end_s - agenda.now_s()) > 0:
-                self._after_lock(str(error), left_s, send, done)
-            elif on_refused is not None and isinstance(completion.error, RefusedError):
-                on_refused(completion.error)
-            elif completion.error is not None:
-                fail(done, completion.error)
-            else:
-                self._lost.expect(_defined_by(message), senders[-1])
-                is_current = self._adopt_sole_config() or self._adopt_reply(completion.outcome)
-                if not (is_current and check(self._tables, is_last=False)):
-                    self._poll_catalog(_lookup_after_change(done), check)
-
-        self._schedule(start, done)
-        self.catalog_changes.add(done)
-        done.add_done_callback(self.catalog_changes.discard)
-
-    def _after_lock(
-        self, refusal: str, timeout_s: float, resend: Callable[[], None], done: Future[Any]
-    ) -> None:
-        """Call `resend` once the lock that a refusal names has changed, or after a timeout."""
-
-        def watch(catalog: Catalog, *, is_last: bool) -> bool:
-            if (table := locked_table(catalog, refusal)) is None:
-                resend()
-            else:
-                self.locks.watch(table, timeout_s).context.done.add_done_callback(lambda _: resend())
-            return True
-
-        self._poll_catalog(done, watch)
-
-    def _adopt_sole_config(self) -> bool:
-        """Cache the configuration without a request, if the only router runs in this process."""
-        if (sole := self.sole_config()) is None:
-            return False
-        position, config = sole
-        self.core.config_cache.adopt(position, config)
-        self._note_layout(config)
-        self._set_catalog(config)
-        self._cached_config = config
-        return True
-
-    def _adopt_reply(self, state: ConfigState | None) -> bool:
-        """Cache the configuration that has followed a change, unless it is missing or already outdated."""
-        if state is None or state.position < self._polled_position:
-            return False
-        self._set_catalog(self._config_of(state))
-        self._cached_config = None
-        return True
-
-    def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
-        self._poll_config(done, partial(self._check_catalog, check))
-
-    def _check_catalog(self, check: PollCheck[Catalog], config: StoreConfig, *, is_last: bool) -> bool:
-        # A reply may be older than a configuration that has been adopted meanwhile.
-        if not self._adopt_sole_config():
-            self._set_catalog(config)
-            self._cached_config = None
-        return check(self._tables, is_last=is_last)
-
-    def _set_catalog(self, config: StoreConfig) -> None:
-        before, self._stored = self._stored, config.catalog
-        removed, added = changes(before.tables, config.tables)
-        had_tombstones = bool(self._lost.tombstones) or len(self._tables) != len(before.tables)
-        has_lost = self._lost.update(config, self.core.me, added)
-        if not (removed or added or has_lost):
-            return
-        # Tables stay in the order of their ids.
-        names = [(each.id, each.name) for each in added if before.tables and each.id <= before.tables[-1].id]
-        keeps_names = names == [(each.id, each.name) for each in removed] and not (had_tombstones or has_lost)
-        tables = [
-            without_hidden_columns(x) if x.locked_by else x for x in (added if keeps_names else config.tables)
-        ]
-        tables += self._lost.tombstones.values()
-        # An unchanged schema keeps its identity, by which plans are cached.
-        old = self._tables
-        current = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
-        self._tables = {**old, **current} if keeps_names else current
-        fetched: Future[Catalog] = Future()
-        fetched.set_result(self._tables)
-        self._fetched = fetched
-
-    def _is_current(self, schema: TableSchema | None) -> bool:
-        """Return whether a schema's ids still denote the same table, which may have been altered since."""
-        if schema is None or (cached := self._tables.get(schema.name)) is schema or cached == schema:
-            return True
-        drafts = (each for each in self._stored.drafts if each.process == self.core.me)
-        if any(schema.id in each.held or schema.id in each.reserved for each in drafts):
-            return True  # Only the transaction knows its name.
-        return cached is not None and _is_later_version(schema, cached)
-
-    def _schedule_for_table(
-        self, schema: TableSchema | None, start: Callable[[], None], done: Future[Any]
-    ) -> None:
-        """Schedule a request that names a table by id; it fails if the table is replaced while it waits."""
-        error = RefusedError("the table was dropped or recreated; retry", sqlstate="40001")
-        self._schedule(lambda: start() if self._is_current(schema) else fail(done, error), done)
 
 
 def _defined_by(message: ConfigMessage) -> Sequence[TableSchema]:

@@ -9,8 +9,9 @@ from typing import Any
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.locks.catalog import RESEND_S
 from crescando.common.threads import Future
-from crescando.composition.backend.catalog import CatalogRequests
-from crescando.composition.backend.driver import resolving
+from crescando.composition.backend.catalog import CatalogCache
+from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver, resolving
 from crescando.composition.runtime.loop import LoopThread
 from crescando.compute.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
@@ -47,8 +48,11 @@ _MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
 }
 
 
-class DraftRequests(CatalogRequests):
+class DraftRequests(ClientDriver):
     """The backend's methods for transactional DDL. They complete when the cached catalogs show the effect."""
+
+    catalog: CatalogCache
+    config: ConfigRequests
 
     def __init__(
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
@@ -62,7 +66,7 @@ class DraftRequests(CatalogRequests):
         self, tables: Sequence[TableSchema], method: str, *arguments: Any
     ) -> tuple[Sequence[TableSchema], dict[int, int]]:
         """See `Backend.preview`."""
-        stored = self.stored_catalog()
+        stored = self.catalog.stored
         unused = dict(zip([each.id for each in stored.tables], stored.next_columns, strict=True))
         # The store may not have a deferred table yet.
         next_columns = [unused.get(each.id, each.columns[-1].id + 1) for each in tables]
@@ -103,15 +107,15 @@ class DraftRequests(CatalogRequests):
         )
 
         def is_staged(_: object, *, is_last: bool) -> bool:
-            if self._stored.draft(self.core.me, owner).stamp >= message.stamp:
-                resolve(done, self._stored)
+            if self.catalog.stored.draft(self.core.me, owner).stamp >= message.stamp:
+                resolve(done, self.catalog.stored)
             elif is_last:
                 fail(done, RefusedError(OUTDATED))
             return done.done()
 
         if sent is not None:
             done.add_done_callback(lambda _: resolve(sent, None))
-        self._change_catalog(message, done, is_staged, waits=False, sent=sent)
+        self.catalog.change(message, done, is_staged, waits=False, sent=sent)
         return done
 
     def defer_table(self, owner: int, table: TableSchema) -> None:
@@ -141,7 +145,7 @@ class DraftRequests(CatalogRequests):
             tables = tuple(table for key, table in deferred.values() if key == owner)
             self.withdraw_tables([each.id for each in tables])
             message, done = Stage(owner, stamp=0, deferred=tables), Future[None]()
-            self._when_connected(partial(self._configure, message, resolving(done)), done)
+            self.when_connected(partial(self.configure, message, resolving(done)), done)
 
     def publish(
         self,
@@ -155,8 +159,8 @@ class DraftRequests(CatalogRequests):
         done: Future[Catalog] = Future()
 
         def is_ended(_: object, *, is_last: bool) -> bool:
-            if is_last or not self._stored.draft(self.core.me, owner).stamp:
-                resolve(done, self._stored)
+            if is_last or not self.catalog.stored.draft(self.core.me, owner).stamp:
+                resolve(done, self.catalog.stored)
             return done.done()
 
         def roll_back() -> None:
@@ -170,7 +174,7 @@ class DraftRequests(CatalogRequests):
                     self.call_later(RESEND_S, roll_back)
 
         message = Publish(owner, tuple(tables), tuple(dropped), is_mirror=is_mirror)
-        self._change_catalog(message, done, is_ended, waits=False)
+        self.catalog.change(message, done, is_ended, waits=False)
         if not (tables or dropped):
             done.add_done_callback(repeat_if_lost)
         return done

@@ -9,14 +9,13 @@ Invariants:
 """
 
 from asyncio import AbstractEventLoop, _get_running_loop
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
 from operator import attrgetter
 from threading import Lock
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
@@ -34,6 +33,7 @@ from crescando.composition.runtime.loop import LoopThread
 from crescando.composition.runtime.pump import Pump
 from crescando.compute.guard import unguarded
 from crescando.compute.statement.shape import Kind, Shape
+from crescando.engine.table_profiles import TableProfile
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
 from crescando.roles.client.core import Client
 from crescando.roles.client.lock_session import LockSession
@@ -47,14 +47,13 @@ from crescando.roles.protocol.requests import (
     RequestBatch,
     SchemaChanged,
 )
+from crescando.routing.control import encode_message
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.transport.base import Transport
 from crescando.types import FULL_RING, ProcessId
 
 Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""
-
-StalledWork = deque[tuple[Callable[[], object], Future[Any] | None]]
-"""Calls that send work, in order. That of a control request comes with its future."""
 
 _IS_CONCURRENT = attrgetter("is_concurrent")
 _READ = Kind.READ
@@ -124,10 +123,24 @@ def _tables_of(operation: Pending) -> set[int]:
     return {each.id for each in getattr(operation.source, "schemas", ())}
 
 
+class Gate(Protocol):
+    """Can hold back an operation on its way to the core, and with it all later work."""
+
+    def admit(self, batch: TokenBatch) -> None:
+        """Pass operations to `ClientDriver.request`, now or later, or fail them."""
+        ...
+
+    def hold(self, start: Callable[[], object], done: Future[Any] | None) -> bool:
+        """Queue a call behind the held work, if there is any. It is dropped if `done` completes first."""
+        ...
+
+
 class ClientDriver:
     """Submits a session's work to its client core, and delivers the results.
 
-    `Backend` specifies the public methods. `ended` is called once, when the session has been closed.
+    `Backend` specifies the methods for data operations. The backend's parts send control requests in two
+    steps: `schedule` takes a call from any thread to its place in the session's order, and that call then
+    uses `configure`, `query_config` or `send_to`. `ended` is called once, when the session has been closed.
     """
 
     def __init__(
@@ -165,11 +178,9 @@ class ClientDriver:
         """The control requests that the core has not completed, by token."""
         self._futures: set[Future[Any]] = set()
         """The unresolved futures of control requests."""
-        self._gate: Callable[[TokenBatch], None] | None = None
-        """Receives the dequeued operations in place of `_request`; see `composition.backend.partitioners`."""
-        self._stalled: StalledWork | None = None
-        """Set while the gate holds work back."""
-        self._last_token = self._last_dequeued = 0
+        self.gate: Gate | None = None
+        """Receives the dequeued operations in place of `request`."""
+        self._last_token = self.last_dequeued = 0
         self.n_writes = 0
         self._last_write = 0
         """No dequeued operation with a higher token is a write."""
@@ -177,6 +188,31 @@ class ClientDriver:
         self._closed = ""
         """Why new work is refused; empty while the session is open."""
         loop.call(self._pump.start)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether new work is refused."""
+        return bool(self._closed)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the core still takes turns, as it does while a closed session finishes its work."""
+        return self._pump.is_running
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every data operation and control request has completed."""
+        return not (self._futures or self._operations)
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether a new session would hold a request only because it has yet to join the cluster."""
+        return False
+
+    @property
+    def process(self) -> ProcessId | None:
+        """The client process, or None while the cluster has expelled it."""
+        return None if self.core.is_closed else self.core.me
 
     @property
     def is_over(self) -> bool:
@@ -207,6 +243,15 @@ class ClientDriver:
     def is_silent(self, process: ProcessId) -> bool:
         """Return whether a storage process has not responded for so long that another should be asked."""
         return self.core.detours.is_silent(process, self._loop.scheduler.now_s())
+
+    def responding_storages(self) -> list[ProcessId]:
+        """Return the storage processes that are connected and not silent."""
+        return [each for each in tuple(self.core.reachable) if not self.is_silent(each)]
+
+    @property
+    def long_tables(self) -> Mapping[int, TableProfile]:
+        """What the storage processes have reported of their long tables, by id."""
+        return self.core.long_tables
 
     def outage(self) -> Exception | None:
         """Return the error to report if the cluster is known to be unavailable."""
@@ -334,7 +379,7 @@ class ClientDriver:
 
     def flush(self, number: int = 0) -> None:
         """Send the queued operations now, unless operation `number` has already left the queue."""
-        if not 0 < number <= self._last_dequeued or _get_running_loop() is not None:
+        if not 0 < number <= self.last_dequeued or _get_running_loop() is not None:
             self._queue.flush()
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
@@ -345,22 +390,34 @@ class ClientDriver:
     def _on_dequeued(self, batches: Sequence[TokenBatch]) -> None:
         self._is_pipelining = len(batches) > 1
         for batch in _merge_singles(batches) if self._is_pipelining else batches:
-            self._last_dequeued = batch.tokens[-1]
+            self.last_dequeued = batch.tokens[-1]
             if type(batch.requests) is not RequestBatch or batch.requests.shape.kind is not Kind.READ:
-                self._last_write = self._last_dequeued
-            (self._gate or self._request)(batch)
+                self._last_write = self.last_dequeued
+            if self.gate is None:
+                self.request(batch)
+            else:
+                self.gate.admit(batch)
         self._pump.schedule_turn()
 
-    def _request(self, batch: TokenBatch) -> None:
+    def request(self, batch: TokenBatch) -> None:
+        """Pass dequeued operations to the core, in the loop's thread."""
         self.core.request_batch(batch)
+
+    def reject(self, tokens: Iterable[int], error: Exception) -> None:
+        """Fail dequeued operations instead, in the loop's thread."""
+        Pending.notify_all([each for token in tokens for each in self._operations.fail(token, error)])
+
+    def schedule_turn(self) -> None:
+        """Have the core send what `request` has passed to it."""
+        self._pump.schedule_turn()
 
     def _sessions_of(self, token: int) -> tuple[int, ...]:
         pending = self._operations.get(token)
         return () if pending is None else pending.senders()
 
     def _cancel(self, tokens: Sequence[int]) -> None:
-        if self._stalled is not None:
-            self._stalled.append((partial(self._cancel, tokens), None))
+        if self.gate is not None:
+            self.gate.hold(partial(self._cancel, tokens), None)
         self.core.cancel(tokens)
         self._pump.schedule_turn()
 
@@ -414,7 +471,7 @@ class ClientDriver:
 
         self._loop.call_threadsafe(start_timer)
 
-    def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
+    def schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
         """Call `start` in the loop's thread, after the operations submitted so far.
 
         `done` is the request's future, which fails if the session ends first.
@@ -427,10 +484,8 @@ class ClientDriver:
                 return
             if not needs_leader:
                 start()
-            elif self._stalled is None:
-                self._when_connected(start, done)
-            else:
-                self._stalled.append((partial(self._when_connected, start, done), done))
+            elif self.gate is None or not self.gate.hold(partial(self.when_connected, start, done), done):
+                self.when_connected(start, done)
 
         done.add_done_callback(self._futures.discard)
         try:
@@ -445,11 +500,28 @@ class ClientDriver:
                 self._futures.discard(done)
             raise
 
-    def _when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
+    # Control requests, in the loop's thread.
+
+    def when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
         """Start a control request; `ReconnectingBackend` holds it until there is a leader."""
         start()
 
-    def _send_to(self, process: ProcessId, make_message: Callable[[int], Any], callback: Callback) -> None:
+    def configure(
+        self, message: ConfigMessage, callback: Callback, numbered: Callable[[int], object] | None = None
+    ) -> None:
+        """Log a configuration message; `numbered` receives its sequence number when it is sent."""
+        number = self.core.submit_config(self._register(callback), encode_message(message))
+        if number is not None and numbered is not None:
+            numbered(number)
+        self._pump.schedule_turn()
+
+    def query_config(self, callback: Callback) -> None:
+        """Ask the leader for the configuration."""
+        self.core.query_config(self._register(callback))
+        self._pump.schedule_turn()
+
+    def send_to(self, process: ProcessId, make_message: Callable[[int], Any], callback: Callback) -> None:
+        """Send ``make_message(request_number)`` to a process, out of band."""
         self.core.send_request(self._register(callback), process, make_message)
         self._pump.schedule_turn()
 

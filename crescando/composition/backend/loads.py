@@ -5,7 +5,6 @@ The rows and the commit are submitted as data operations, not here.
 
 from collections.abc import Mapping
 from functools import partial
-from typing import cast
 
 from msgspec.structs import replace
 
@@ -13,7 +12,9 @@ from crescando.catalog.jobs import JobWrite, difference
 from crescando.catalog.load_rules import LOAD_OUTDATED
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.threads import Future
-from crescando.composition.backend.catalog import CatalogRequests
+from crescando.composition.backend.catalog import CatalogCache
+from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.errors import LOAD_GONE, JobConflictError, LoadGoneError, RefusedError
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.protocol.requests import LoadBegin
@@ -23,11 +24,14 @@ from crescando.schema import TableSchema
 from crescando.types import LoadId
 
 
-class LoadRequests(CatalogRequests):
+class LoadRequests(ClientDriver):
     """The backend's methods that control atomic loads.
 
     Renewing, closing or aborting a load that is not open fails with `RefusedError`; the caller translates it.
     """
+
+    catalog: CatalogCache
+    config: ConfigRequests
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
         """Begin a load; the result is its id, and whether its job has already committed the epoch.
@@ -55,9 +59,9 @@ class LoadRequests(CatalogRequests):
         def on_decided(completion: Completion) -> None:
             error = completion.error
             if error is None:
-                self._poll_config(done, is_begun)
+                self.config.poll(done, is_begun)
             elif isinstance(error, RefusedError) and error.reason.endswith(LOAD_OUTDATED):
-                self._poll_catalog(done, partial(resend, error))
+                self.catalog.poll(done, partial(resend, error))
             else:
                 fail(done, error)
 
@@ -70,15 +74,15 @@ class LoadRequests(CatalogRequests):
                 fail(done, refusal)
             else:
                 begin = replace(begin, version=table.version)
-                self._schedule_for_table(table, start, done)
+                self.catalog.schedule_for_table(table, start, done)
             return True
 
         def start() -> None:
             message = BeginLoad(*(getattr(begin, name) for name in BeginLoad.__struct_fields__))
-            self._configure(message, on_decided, lambda number: loads.append(LoadId(self.core.me, number)))
+            self.configure(message, on_decided, lambda number: loads.append(LoadId(self.core.me, number)))
 
-        schema = next((each for each in self._tables.values() if each.id == begin.table), None)
-        self._schedule_for_table(schema, start, done)
+        schema = next((each for each in self.catalog.tables.values() if each.id == begin.table), None)
+        self.catalog.schedule_for_table(schema, start, done)
         return done
 
     def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
@@ -92,24 +96,19 @@ class LoadRequests(CatalogRequests):
                 fail(done, LoadGoneError(f"the table of job {job!r} was dropped, truncated or rewritten"))
             return done.done()
 
-        self._schedule(partial(self._poll_config, done, is_recorded), done)
+        self.schedule(partial(self.config.poll, done, is_recorded), done)
         return done
 
     def renew_load(self, load: LoadId) -> Future[None]:
         """Renew a load's lease."""
-        return self.order(RenewLoad(load))
+        return self.config.order(RenewLoad(load))
 
     def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
         """End the staging of a load, in preparation for its commit."""
-        return self.order(CloseLoad(load, attempts))
+        return self.config.order(CloseLoad(load, attempts))
 
     def abort_load(self, load: LoadId) -> Future[None]:
-        return self.order(AbortLoad(load))
-
-    def borders(self) -> tuple[int, ...]:
-        """Return the cached key range boundaries, at which a writer splits its rows; empty if unknown."""
-        config = self.core.config_cache.config
-        return () if config is None else cast("StoreConfig", config).borders()
+        return self.config.order(AbortLoad(load))
 
 
 def _conflict(begin: LoadBegin, config: StoreConfig) -> JobConflictError | None:

@@ -5,12 +5,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from crescando.client.execution.backend import former_names
 from crescando.client.futures.promise import resolve
 from crescando.common.clock import time
 from crescando.common.threads import Future
+from crescando.composition.backend.catalog import CatalogCache, DdlRequests
+from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.drafts import DraftRequests
 from crescando.composition.backend.loads import LoadRequests
-from crescando.composition.backend.partitioners import PartitionerChecks
+from crescando.composition.backend.partitioners import PartitionerGate
 from crescando.composition.backend.sequences import SequenceRequests
 from crescando.composition.backend.snapshots import SnapshotRequests
 from crescando.composition.runtime.loop import LoopThread
@@ -20,13 +23,19 @@ from crescando.routing.control import Leave
 from crescando.transport.base import Transport
 
 
-class LoopBackend(DraftRequests, LoadRequests, PartitionerChecks, SnapshotRequests):
+@former_names
+class LoopBackend(DraftRequests, LoadRequests, SnapshotRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
 
     def __init__(
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
     ) -> None:
-        self.sequences = SequenceRequests(self)
+        # The parts come first, because the driver starts the core.
+        self.config = ConfigRequests(self, loop)
+        self.catalog = CatalogCache(self, loop, self.config)
+        self.ddl = DdlRequests(self.catalog)
+        self.partitioners = PartitionerGate(self, loop, self.config, self.catalog)
+        self.sequences = SequenceRequests(self, self.config)
         super().__init__(core, loop, transport, ended)
 
     def close(self, timeout_s: float) -> None:
@@ -50,7 +59,7 @@ class LoopBackend(DraftRequests, LoadRequests, PartitionerChecks, SnapshotReques
 
     def _leave(self, has_left: Future[None]) -> None:
         self._release_snapshots()
-        self._configure(Leave(self.core.me), lambda _: resolve(has_left, None))
+        self.configure(Leave(self.core.me), lambda _: resolve(has_left, None))
 
     def _has_work(self) -> bool:
         return bool(self._operations or self._callbacks)

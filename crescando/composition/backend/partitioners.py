@@ -8,26 +8,28 @@ Invariants:
 
 - Work leaves in the order of its submission; whatever follows a waiting request waits too.
 - A table without rows proves nothing, so each request checks it again.
-- A store without such a table pays nothing: `ClientDriver._gate` is then None.
+- A store without such a table pays nothing: `ClientDriver.gate` is then None.
 """
 
-from collections.abc import Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from itertools import takewhile
-from types import MappingProxyType
+from typing import Any
 
 import numpy as np
 
-from crescando.catalog.differences import difference
-from crescando.client.futures.pending import Pending, copied_error
+from crescando.client.futures.pending import copied_error
 from crescando.client.futures.promise import fail, resolve
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
-from crescando.composition.backend.catalog import CatalogRequests
-from crescando.composition.backend.driver import StalledWork
+from crescando.composition.backend.catalog import CatalogCache
+from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.composition.backend.samples import Sampler
+from crescando.composition.runtime.loop import LoopThread
 from crescando.compute.statement.partitioner import CheckedPartitioner, partitioner_of
 from crescando.compute.statement.shape import Column, Kind
 from crescando.engine.position_samples import LIGHT_ROWS
@@ -36,7 +38,6 @@ from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.protocol.requests import Request, RequestBatch, StagedChunk
 from crescando.roles.protocol.samples import SampleReply
 from crescando.routing.control import Publish, decode_control
-from crescando.routing.store import StoreConfig
 from crescando.schema import CustomPartition, TableSchema
 from crescando.types import FULL_RING
 
@@ -52,6 +53,9 @@ RECHECK_FACTOR = 100
 """A successful check expires after this multiple of its duration, which bounds the cost of all checks."""
 
 _ALL_TOKENS = 1 << 63
+
+_StalledWork = deque[tuple[Callable[[], object], Future[Any] | None]]
+"""Calls that send work, in order. That of a control request comes with its future."""
 
 
 @dataclass(slots=True)
@@ -83,24 +87,24 @@ class _Check:
         return self.has_passed and self.n_rows > 0 if self.done.done() else self.n_passed > 0
 
 
-class PartitionerChecks(CatalogRequests):
-    """Holds back the operations that rely on an unchecked partitioner."""
+class PartitionerGate:
+    """The `Partitioners` of one session, and the `Gate` for operations that rely on an unchecked one."""
 
-    _partitioned: Mapping[int, TableSchema] = MappingProxyType({})
-    """The tables that have a partitioner plug-in, by id."""
-
-    @cached_property
-    def _checks(self) -> dict[int, _Check]:
+    def __init__(
+        self, driver: ClientDriver, loop: LoopThread, config: ConfigRequests, catalog: CatalogCache
+    ) -> None:
+        self._driver, self._loop, self._config, self._catalog = driver, loop, config, catalog
+        self._sampler = Sampler(driver, loop, config)
+        self._partitioned: dict[int, TableSchema] = {}
+        """The tables that have a partitioner plug-in, by id."""
+        self._checks: dict[int, _Check] = {}
         """The latest check of each table."""
-        return {}
+        self._stalled: _StalledWork | None = None
+        """Set while work is held back."""
+        catalog.on_replaced = self._on_catalog
 
-    @cached_property
-    def _sampler(self) -> Sampler:
-        # A reconnection replaces the pump.
-        return Sampler(self, self._loop, self._poll_config, self._send_to, lambda: self._pump.is_running)
-
-    def check_partitioner(self, schema: TableSchema, *, is_fresh: bool) -> Future[None]:
-        """See `Backend.check_partitioner`."""
+    def check(self, schema: TableSchema, *, is_fresh: bool) -> Future[None]:
+        """See `Partitioners.check`."""
         partitioner, known = partitioner_of(schema), self._checks.get(schema.id)
         done: Future[None] = Future()
 
@@ -115,25 +119,29 @@ class PartitionerChecks(CatalogRequests):
         if is_known and not is_fresh:
             resolve(done, None)
         else:
-            self._schedule(start, done)
+            self._driver.schedule(start, done)
         return done
 
     # In the loop's thread.
 
-    def _set_catalog(self, config: StoreConfig) -> None:
-        before, added = self._tables, difference(config.tables, self._stored.tables)
-        super()._set_catalog(config)
-        has_custom = self._gate is not None or any(type(each.partition) is CustomPartition for each in added)
-        if self._tables is before or not has_custom:
+    def _on_catalog(self, added: Sequence[TableSchema]) -> None:
+        if self._driver.gate is None and not any(type(each.partition) is CustomPartition for each in added):
             return
-        self._partitioned = {x.id: x for x in self._tables.values() if type(x.partition) is CustomPartition}
+        tables = self._catalog.tables.values()
+        self._partitioned = {each.id: each for each in tables if type(each.partition) is CustomPartition}
         for table in self._checks.keys() - self._partitioned.keys():
             del self._checks[table]
-        self._gate = self._send_if_checked if self._partitioned or self._stalled else None
+        self._driver.gate = self if self._partitioned or self._stalled else None
 
-    def _send_if_checked(self, batch: TokenBatch) -> None:
+    def hold(self, start: Callable[[], object], done: Future[Any] | None) -> bool:
+        """See `Gate.hold`."""
         if self._stalled is not None:
-            self._stalled.append((partial(self._send_if_checked, batch), None))
+            self._stalled.append((start, done))
+        return self._stalled is not None
+
+    def admit(self, batch: TokenBatch) -> None:
+        """See `Gate.admit`."""
+        if self.hold(partial(self.admit, batch), None):
             return
         requests, checks = batch.requests, {}
         if type(requests) is RequestBatch and requests.shape.table not in self._partitioned:
@@ -150,17 +158,17 @@ class PartitionerChecks(CatalogRequests):
 
     def _stall(self, batch: TokenBatch, checks: dict[int, Future[None]]) -> None:
         """Hold a batch and all later work until some checks have ended."""
-        self._stalled = stalled = StalledWork([(partial(self._release, batch, checks), None)])
-        lock_holder = self.core if self._named_locks else None
+        self._stalled = stalled = _StalledWork([(partial(self._release, batch, checks), None)])
+        lock_holder = self._driver.core if self._config.named_locks else None
 
         def resume(_: object) -> None:
             if self._stalled is not stalled or not all(each.done() for each in checks.values()):
                 return
             self._stalled = None
-            if lock_holder is not None and lock_holder is not self.core:  # The work may rely on the locks.
+            # The work may rely on the locks.
+            if lock_holder is not None and lock_holder is not self._driver.core:
                 error = NoQuorumError("the client was expelled, and lost its advisory locks", "no")
-                for token in range(batch.tokens[0], self._last_dequeued + 1):
-                    Pending.notify_all(self._operations.fail(token, error))
+                self._driver.reject(range(batch.tokens[0], self._driver.last_dequeued + 1), error)
                 for done in filter(None, [done for _, done in stalled]):
                     fail(done, error)
             while stalled and self._stalled is None:
@@ -169,7 +177,7 @@ class PartitionerChecks(CatalogRequests):
                     start()
             if self._stalled is not None:
                 self._stalled.extend(stalled)
-            self._pump.schedule_turn()
+            self._driver.schedule_turn()
 
         for each in checks.values():
             each.add_done_callback(resume)
@@ -177,14 +185,14 @@ class PartitionerChecks(CatalogRequests):
     def _release(self, batch: TokenBatch, checks: dict[int, Future[None]]) -> None:
         """Send the operations of a batch, except those that rely on a failed check."""
         errors = {table: x for table, each in checks.items() if isinstance(x := each.exception(), Exception)}
-        if not errors and batch.tokens[0] in self._operations:
-            self._request(batch)
+        if not errors and self._driver.is_in_flight(batch.tokens[0]):
+            self._driver.request(batch)
             return
         for token, request in batch.pairs():
             if failed := [errors[table] for table in _placed_tables(request) if table in errors]:
-                Pending.notify_all(self._operations.fail(token, copied_error(failed[0])))
-            elif token in self._operations:
-                self._request(TokenBatch.of_one(token, request))
+                self._driver.reject([token], copied_error(failed[0]))
+            elif self._driver.is_in_flight(token):
+                self._driver.request(TokenBatch.of_one(token, request))
 
     def _current_check(self, schema: TableSchema, token: int) -> _Check:
         """Return the check that decides on an operation; start one if the latest has expired."""
@@ -200,7 +208,7 @@ class PartitionerChecks(CatalogRequests):
 
     def _next_check(self, table: int, partitioner: CheckedPartitioner, is_awaited: bool) -> _Check:
         """Plan a check. Once many rows have agreed, it is light and runs in the background."""
-        last, token = self._checks.get(table), self._last_token
+        last, token = self._checks.get(table), self._driver.last_number
         if last is None or last.partitioner is not partitioner or not last.done.done():
             return _Check(partitioner, token, n_passed=0, seed=token, is_thorough=True, is_blocking=True)
         if not last.has_passed:  # Another sample might miss the rows that disagreed.

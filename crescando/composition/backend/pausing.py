@@ -109,7 +109,7 @@ class PausingBackend(ReconnectingBackend):
         if not (takes_steps and super()._is_connected and super()._reaches_replicas):
             return True
         if self._config is None:
-            self._fetch_config(Future(), self._on_config)
+            self.config.fetch(Future(), self._on_config)
             return False
         if self._awaits_changes(self._config):
             super()._begin()
@@ -160,7 +160,7 @@ class PausingBackend(ReconnectingBackend):
     def _awaits_changes(self, config: StoreConfig) -> bool:
         """Return whether it has an unfinished change or an advisory lock."""
         has_load = any(each.id in self._loads for each in config.loads.open)
-        return has_load or self.core.me in _lock_owners(config) or bool(self._named_locks)
+        return has_load or self.core.me in _lock_owners(config) or bool(self.config.named_locks)
 
     def _is_reading_snapshot(self) -> bool:
         since_s = self._loop.scheduler.now_s() - IDLE_S
@@ -201,8 +201,9 @@ class PausingBackend(ReconnectingBackend):
     def _reaches_replicas(self) -> bool:
         return not self._is_paused and super()._reaches_replicas
 
-    def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
-        super()._schedule(start, done)  # The replicas come and go with the leader.
+    def schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
+        """Hold out-of-band requests too, since the replicas come and go with the leader."""
+        super().schedule(start, done)
 
     # Tracking loads and snapshots.
 
@@ -264,7 +265,7 @@ class PausingBackend(ReconnectingBackend):
     def _is_midway(self, config: StoreConfig, thread: int) -> bool:
         """Return whether a thread may be in a statement that already has a lock, a load or a snapshot."""
         has_load = any(each.id == self._last_loads.get(thread) for each in config.loads.open)
-        has_locks = self.core.me in _lock_owners(config) or bool(self._named_locks)
+        has_locks = self.core.me in _lock_owners(config) or bool(self.config.named_locks)
         return has_load or has_locks or bool(self._snapshots) or thread in self._pins.copy().values()
 
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
@@ -274,10 +275,11 @@ class PausingBackend(ReconnectingBackend):
             self._pins.pop(request.pin, None)
         return super().ask_pinned(process, request)
 
-    def _request(self, batch: TokenBatch) -> None:
+    def request(self, batch: TokenBatch) -> None:
+        """Also record reads of snapshots."""
         if self._snapshots and any(each.pin for each in batch.requests):
             self._snapshot_read_s = self._loop.scheduler.now_s()
-        super()._request(batch)
+        super().request(batch)
 
     def _begin(self) -> None:
         if self._closed or not self._is_paused:

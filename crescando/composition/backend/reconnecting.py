@@ -13,14 +13,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.client.locks.table import LOST
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
-from crescando.composition.backend.config import POLL_INTERVAL_S, PollCheck
+from crescando.composition.backend.config import POLL_INTERVAL_S
 from crescando.composition.backend.driver import Callback
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.runtime.loop import LoopThread
@@ -131,6 +130,11 @@ class ReconnectingBackend(LoopBackend):
         return self._closed
 
     @property
+    def is_joining(self) -> bool:
+        """See `ClientDriver.is_joining`."""
+        return not (self.core.is_joined or self._is_successor or self._held)
+
+    @property
     def _is_connected(self) -> bool:
         core = self.core
         if self.locks.queues.is_in_doubt:  # A commit must not be sent on a lock that another client has.
@@ -153,7 +157,8 @@ class ReconnectingBackend(LoopBackend):
 
     # Holding and sending.
 
-    def _request(self, batch: TokenBatch) -> None:
+    def request(self, batch: TokenBatch) -> None:
+        """Send operations, or hold them."""
         # Basic reads need no leader. Reads of a pin need none either, and may overtake held work.
         if (self._is_connected and not self._held) or (
             self._reaches_replicas
@@ -163,14 +168,9 @@ class ReconnectingBackend(LoopBackend):
         else:
             self._hold(batch)
 
-    def _when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
+    def when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
+        """Start a control request, or hold it."""
         (self._send if self._is_connected and not self._held else self._hold)(_Control(start, done))
-
-    def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
-        if not (self.core.is_joined or self._is_successor or self._held):
-            # A new session's first fetch need not wait for its join. The held one reports any failure.
-            self._fetch_config(Future(), lambda _, config: self._check_catalog(check, config, is_last=False))
-        super()._poll_catalog(done, check)
 
     def _hold(self, work: _Work) -> None:
         self._held.append((self._deadline_s(), work))
@@ -195,7 +195,7 @@ class ReconnectingBackend(LoopBackend):
         ):
             for token, request in work.pairs():
                 if error := self._stale_error(request):
-                    self._reject(TokenBatch.of_one(token, request), error)
+                    self._fail_unsent(TokenBatch.of_one(token, request), error)
                 else:
                     self.core.request(token, request)
         else:
@@ -208,12 +208,14 @@ class ReconnectingBackend(LoopBackend):
             is_committed = isinstance(step, LoadEnd) and config.loads.is_repeat(
                 step.table, step.job, step.epoch
             )
-            if is_committed and self._is_current(request.schema):
+            if is_committed and self.catalog.is_current(request.schema):
                 return RefusedError(LOAD_REPEAT)
             return LoadGoneError(
                 "the cluster restarted, or the load ended, while the session was disconnected"
             )
-        if self._is_current(request.schema) and all(self._is_current(each.schema) for each in request.steps):
+        if self.catalog.is_current(request.schema) and all(
+            self.catalog.is_current(each.schema) for each in request.steps
+        ):
             return None
         return (SchemaChanged if step is None else LoadGoneError)("the table was dropped or recreated")
 
@@ -223,14 +225,12 @@ class ReconnectingBackend(LoopBackend):
             failures = list(map(self._transport.error_of, self.core.multicast.routers))
             error.unreachable = tuple(map(str, failures)) if all(failures) else ()
 
-    def _reject(self, work: _Work, error: Exception) -> None:
+    def _fail_unsent(self, work: _Work, error: Exception) -> None:
         self._name_hosts(error)
         if isinstance(work, _Control):
             fail(work.done, error)
         else:
-            Pending.notify_all(
-                [each for token in work.tokens for each in self._operations.fail(token, error)]
-            )
+            self.reject(work.tokens, error)
 
     def _reject_held_commits(self) -> None:
         """Fail the held commits that list locks, since some of those are lost."""
@@ -243,7 +243,7 @@ class ReconnectingBackend(LoopBackend):
                 one = TokenBatch.of_one(token, request)
                 is_commit = request.entry and request.steps and not request.is_config
                 if is_commit and decode_certificate(request.entry).locks:
-                    self._reject(one, ConflictError(LOST))
+                    self._fail_unsent(one, ConflictError(LOST))
                 else:
                     self._held.append((deadline_s, one))
 
@@ -260,7 +260,7 @@ class ReconnectingBackend(LoopBackend):
             for token, request in work.pairs():
                 one = TokenBatch.of_one(token, request)
                 if token in tokens:
-                    self._reject(one, ReadCancelledError(CANCELLED_UNSENT))
+                    self._fail_unsent(one, ReadCancelledError(CANCELLED_UNSENT))
                 else:
                     self._held.append((deadline_s, one))
         for core, pump in self._draining.items():
@@ -317,7 +317,7 @@ class ReconnectingBackend(LoopBackend):
         else:
             if self._held and (error := core.quorum_error(if_unreachable=bool(self._closed))):
                 for work in self._take_held():
-                    self._reject(work, error)
+                    self._fail_unsent(work, error)
             if not self._is_ticking:
                 self._is_ticking = True
                 self._loop.loop.call_later(TICK_S, self._tick)
@@ -338,7 +338,7 @@ class ReconnectingBackend(LoopBackend):
         if self._is_connected or not self._pump.is_running:
             return
         while self._held and self._has_passed(self._held[0][0]):
-            self._reject(self._held.popleft()[1], self._timeout_error())
+            self._fail_unsent(self._held.popleft()[1], self._timeout_error())
         self._search()
 
     def _search(self) -> None:
@@ -359,7 +359,7 @@ class ReconnectingBackend(LoopBackend):
             config, core = found.result(), self.core
         except SessionRefusedError as error:
             for work in self._take_held():
-                self._reject(work, RefusedError(f"not sent: {error}"))
+                self._fail_unsent(work, RefusedError(f"not sent: {error}"))
             return
         if config is None or not (
             core.is_closed or (core.multicast.lead is None and not config.is_member(core.me))
@@ -383,10 +383,10 @@ class ReconnectingBackend(LoopBackend):
         self._pump = self._pump_for(self.core)
         self._pump.start()
         self._after_turn(core)
-        if self._named_locks:  # The held work may rely on them.
-            self._named_locks.clear()
+        if self.config.named_locks:  # The held work may rely on them.
+            self.config.named_locks.clear()
             for work in self._take_held():
-                self._reject(
+                self._fail_unsent(
                     work, NoQuorumError("the client was expelled, and lost its advisory locks", "no")
                 )
         self._await_join(self.core)
@@ -405,7 +405,7 @@ class ReconnectingBackend(LoopBackend):
             if self._is_successor:
                 logger.info("the session has reconnected as %s", core.me)
                 self._rejoined = config
-                self._set_catalog(config)
+                self.catalog.adopt(config)
                 with self._loop.lock:
                     self._loads = {load: config.loads.find(load) is None for load in self._loads}
 
@@ -428,7 +428,7 @@ class ReconnectingBackend(LoopBackend):
             for pump in (self._pump, *self._draining.values()):
                 pump.stop()
             for work in self._take_held():
-                self._reject(work, RefusedError(f"not sent: {reason}"))
+                self._fail_unsent(work, RefusedError(f"not sent: {reason}"))
 
         with self._loop.lock:
             self._closed = self._closed or "the session is closed"

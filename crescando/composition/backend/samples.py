@@ -1,16 +1,14 @@
 """Fetch a sample of a table's keys and ring positions from the storage processes."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
 from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import outage_limit_s
 from crescando.common.scopes import covers
 from crescando.common.threads import Future
-from crescando.composition.backend.config import POLL_INTERVAL_S, PollCheck
-from crescando.composition.backend.driver import Callback, ClientDriver
+from crescando.composition.backend.config import POLL_INTERVAL_S, ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import DeadlineError, NoQuorumError
 from crescando.roles.client.tracking.records import Completion
@@ -41,16 +39,8 @@ class _Fetch:
 class Sampler:
     """Asks all replicas, and uses the first reply for each key range. It runs in the loop's thread."""
 
-    def __init__(
-        self,
-        driver: ClientDriver,
-        loop: LoopThread,
-        poll_config: Callable[[Future[Any], PollCheck[StoreConfig]], None],
-        send_to: Callable[[ProcessId, Callable[[int], Any], Callback], None],
-        is_running: Callable[[], bool],
-    ) -> None:
-        self._driver, self._loop = driver, loop
-        self._poll_config, self._send_to, self._is_running = poll_config, send_to, is_running
+    def __init__(self, driver: ClientDriver, loop: LoopThread, config: ConfigRequests) -> None:
+        self._driver, self._loop, self._config = driver, loop, config
         self._given_up: set[ProcessId] = set()
         """The processes that a sample has done without, and that have not replied since."""
 
@@ -70,7 +60,7 @@ class Sampler:
         if not fetch.done.done():
             lookup: Future[None] = Future()
             lookup.add_done_callback(on_failed)
-            self._poll_config(lookup, partial(self._ask_replicas, fetch))
+            self._config.poll(lookup, partial(self._ask_replicas, fetch))
 
     def _ask_replicas(self, fetch: _Fetch, config: StoreConfig, *, is_last: bool) -> bool:
         make_request = partial(
@@ -79,7 +69,7 @@ class Sampler:
         for process in self._awaited_replicas(fetch, config):
             if process in self._driver.core.reachable and process not in fetch.in_flight:
                 fetch.in_flight.add(process)
-                self._send_to(process, make_request, partial(self._on_sample, fetch, config, process))
+                self._driver.send_to(process, make_request, partial(self._on_sample, fetch, config, process))
         self._finish_if_sampled(fetch, config)
         self._continue_later(fetch)
         return True
@@ -119,7 +109,7 @@ class Sampler:
     def _continue_later(self, fetch: _Fetch) -> None:
         agenda = self._loop.scheduler
         waited_s = agenda.now_s() - fetch.begin_s
-        if waited_s < max(outage_limit_s(self._driver.timeout_s), TIMEOUT_S_MIN) and self._is_running():
+        if waited_s < max(outage_limit_s(self._driver.timeout_s), TIMEOUT_S_MIN) and self._driver.is_running:
             pause_s = max(POLL_INTERVAL_S, waited_s / 4)
             agenda.call_at(agenda.now_s() + pause_s, partial(self._find_replicas, fetch))
             return

@@ -26,6 +26,7 @@ from crescando.client.execution.backend import Claim
 from crescando.client.futures.promise import Promise, fail, resolve, then
 from crescando.common.threads import Future, new_mutex
 from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.errors import ClosedError, CrescandoError, RefusedError, StatementError
 from crescando.roles.protocol.requests import SchemaChanged
 from crescando.routing.control import SetCounter
@@ -235,10 +236,10 @@ class Reserves:
 
 
 class SequenceRequests:
-    """The `Sequences` of one session. It changes the counters through the session's `requests`."""
+    """The `Sequences` of one session. It changes the counters through the session's `config`."""
 
-    def __init__(self, requests: ConfigRequests) -> None:
-        self._requests = requests
+    def __init__(self, driver: ClientDriver, config: ConfigRequests) -> None:
+        self._driver, self._config = driver, config
         self.reserves = Reserves()
 
     def take_values(
@@ -287,7 +288,7 @@ class SequenceRequests:
             if values is None:
                 reserve.waiting.append(want)
         if values is None:
-            self._requests.hand_over(partial(self._serve, reserve))
+            self._driver.hand_over(partial(self._serve, reserve))
         else:
             want.done.set_result(values)
         return reserve
@@ -300,7 +301,7 @@ class SequenceRequests:
                 if has_unused := reserve.settle(want, stored):
                     reserve.returning.append(done)
             if has_unused:
-                self._requests.hand_over(partial(self._return_spare, reserve))
+                self._driver.hand_over(partial(self._return_spare, reserve))
             else:
                 done.set_result(None)
 
@@ -320,7 +321,7 @@ class SequenceRequests:
                     found[table, column] = own.past_claims(own.issued) if own and is_own else last, is_called
             return found
 
-        return then(self._requests.layout(), exact)
+        return then(self._config.layout(), exact)
 
     def set_last_value(
         self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
@@ -333,7 +334,7 @@ class SequenceRequests:
             else:
                 self._expire((table, column), done)
 
-        self._requests.order(SetCounter(table, column, last, None, version, is_called)).add_done_callback(
+        self._config.order(SetCounter(table, column, last, None, version, is_called)).add_done_callback(
             on_set
         )
         return done
@@ -353,19 +354,19 @@ class SequenceRequests:
                 if counter is None or counter.holder in (0, self.reserves.store):
                     resolve(done, None)
                 else:
-                    self._requests.call_later(_EXPIRY * RESERVE_S, partial(on_expiry, counter))
+                    self._driver.call_later(_EXPIRY * RESERVE_S, partial(on_expiry, counter))
             except CrescandoError as error:
                 fail(done, error)
 
         def on_expiry(counter: Counter) -> None:
             # Spares the next call the wait. It is refused if a store has reserved values meanwhile.
             cleared = SetCounter(*key, counter.last, (counter.last, counter.stamp), 0, counter.is_called, 0)
-            _when_done(partial(self._requests.order, cleared), lambda _: resolve(done, None))
+            _when_done(partial(self._config.order, cleared), lambda _: resolve(done, None))
 
-        _when_done(self._requests.layout, on_config)
+        _when_done(self._config.layout, on_config)
 
     def fix_start(self, table: int, column: int, start: int) -> Future[None]:
-        return self._requests.order(SetCounter(table, column, start, (0, 0), is_called=False))
+        return self._config.order(SetCounter(table, column, start, (0, 0), is_called=False))
 
     def _serve(self, reserve: _Reserve) -> None:
         """Issue values to the waiting requests, in order, and extend the reserve when it runs out."""
@@ -384,7 +385,7 @@ class SequenceRequests:
             return
         if message is not None:
             _when_done(
-                partial(want.session._requests.order, message),
+                partial(want.session._config.order, message),
                 partial(want.session._on_set, reserve, want, message),
             )
             return
@@ -431,7 +432,7 @@ class SequenceRequests:
             else:
                 self._resume(reserve, None if is_changed else error)
 
-        _when_done(self._requests.layout, on_config)
+        _when_done(self._config.layout, on_config)
 
     def _resume(self, reserve: _Reserve, error: BaseException | None = None) -> None:
         """End an exchange about a counter; `error` fails the request that caused it."""
@@ -457,7 +458,7 @@ class SequenceRequests:
                 self._start_period(reserve)
 
         with suppress(ClosedError):
-            self._requests.call_later(RESERVE_S, end)
+            self._driver.call_later(RESERVE_S, end)
 
     def _return_spare(self, reserve: _Reserve) -> None:
         with self.reserves.lock:
@@ -485,9 +486,7 @@ class SequenceRequests:
 
         if has_spare:
             _when_done(
-                partial(
-                    self._requests.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)
-                ),
+                partial(self._config.order, SetCounter(*reserve.key, kept, reserve.expected, holder=holder)),
                 on_reply,
             )
         else:

@@ -87,7 +87,9 @@ class SnapshotRequests(OutOfBandRequests):
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
         """Pin tables for the holders of a ticket; the message's sequence number identifies the pin."""
         pins: list[PinId] = []
-        stable = self.order(Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number)))
+        stable = self.config.order(
+            Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number))
+        )
         return then(stable, lambda _: PinReplicas(pins[-1], lease_s))
 
     def confirm_pin(self, pin: PinReplicas) -> Future[PinReplicas | None]:
@@ -97,7 +99,7 @@ class SnapshotRequests(OutOfBandRequests):
         def confirm() -> None:
             _Confirmation(self, pin, done, is_paged=True).on_stable()
 
-        self._schedule(confirm, done, needs_leader=False)
+        self.schedule(confirm, done, needs_leader=False)
         return done
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
@@ -160,7 +162,7 @@ class SnapshotRequests(OutOfBandRequests):
                 done.set_exception(reply.error)
 
         try:
-            self._schedule(partial(self._configure, message, on_stable, on_numbered), done)
+            self.schedule(partial(self.configure, message, on_stable, on_numbered), done)
         except ClosedError as error:
             if not done.done():
                 done.set_exception(error)
@@ -218,7 +220,7 @@ class SnapshotRequests(OutOfBandRequests):
         """Send a command, by default to all connected storage processes, and ignore the replies."""
         if self._pump.is_running:
             for process in list(self.core.reachable if processes is None else processes):
-                self._send_to(process, partial(PinRequest, question=command), lambda _: None)
+                self.send_to(process, partial(PinRequest, question=command), lambda _: None)
 
 
 class _Confirmation:
@@ -274,7 +276,7 @@ class _Confirmation:
         request = partial(PinRequest, question=KeepPin(pin.id) if is_kept else HoldingRequest(pin.id))
         for process in sorted(each for each in processes if each not in pin.holdings):
             pin.unconfirmed.add(process)
-            self._backend._send_to(process, request, partial(self._on_reply, process))
+            self._backend.send_to(process, request, partial(self._on_reply, process))
 
     def _on_reply(self, process: ProcessId, reply: Completion) -> None:
         pin, answer = self._pin, reply.error or reply.outcome.answer
@@ -312,8 +314,7 @@ class _Confirmation:
             self.abandon(pin.error())
         else:
             # The leader's reply names the storage processes that this client has yet to connect to.
-            self._backend.core.query_config(self._backend._register(lambda _: None))
-            self._backend._pump.schedule_turn()
+            self._backend.query_config(lambda _: None)
             self._agenda.call_at(self._agenda.now_s() + RETRY_S, self.ask)
 
     def _patience_s(self) -> float:

@@ -236,7 +236,7 @@ class CutPlan(SqlPlan):
         """
         dispatcher = run.dispatcher
         dispatcher.check_usable()
-        refreshed = dispatcher.backend.refresh_catalog()
+        refreshed = dispatcher.backend.catalog.refresh()
         if isinstance(dispatcher, TransactionDispatcher):
             self._require_catalog(run, refreshed)
             yield

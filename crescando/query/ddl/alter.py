@@ -78,7 +78,7 @@ def alter(run: StatementRun, parsed: Parsed) -> None:
             raise
 
     run.check()
-    apply_alteration(run.dispatcher, target.name, plan, run.left_s, run.dispatcher.backend.catalog())
+    apply_alteration(run.dispatcher, target.name, plan, run.left_s, run.dispatcher.backend.catalog.tables)
 
 
 def _identity_options(action: Node) -> dict[str, Any]:

@@ -33,7 +33,7 @@ def set_comment(run: StatementRun, parsed: Parsed) -> None:
             commit_catalog(run, change, catalog, {**catalog, new.name: new})
             return
         try:
-            run.wait(change.backend.create_table(new))
+            run.wait(change.backend.ddl.create_table(new))
         except RefusedError:
             verified(run.catalog(), run.planned_for)  # Another session may have created the entry.
             raise

@@ -79,7 +79,7 @@ def _create(run: StatementRun, context: PlanContext, name: str, rows: AnswerStre
     run.check()
     if rows is not None:
         finish_regardless()  # A cancellation still ends the insertion, and drops the table.
-    creation = run.dispatcher.backend.create_table(schema)
+    creation = run.dispatcher.backend.ddl.create_table(schema)
     try:
         # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.
         (run if rows is None else StatementRun(run.dispatcher, run.dispatcher.timeout_s)).wait(creation)
@@ -197,14 +197,14 @@ def _fill(run: StatementRun, schema: TableSchema, rows: AnswerStream) -> int:
     table = schema.name
     try:
         parsed = parsed_from(Bound("", table, partial(_insertion, schema)))
-        context = PlanContext(run.dispatcher.home, parsed, run.dispatcher.backend.catalog())
+        context = PlanContext(run.dispatcher.home, parsed, run.dispatcher.backend.catalog.tables)
         results = ParamValues({ROWS: rows})
         plan = InsertPlan(context, bind_write(context.parsed, context.catalog), results)
         return int(plan.send(run, results).affected)
     except BaseException as error:
         with suppress(CrescandoError):
             StatementRun(run.dispatcher, run.dispatcher.timeout_s).wait(
-                run.dispatcher.backend.drop_table(table)
+                run.dispatcher.backend.ddl.drop_table(table)
             )
             if isinstance(error, RowsRejectedError):
                 error = RefusedError(

@@ -35,7 +35,7 @@ def truncate(run: StatementRun, parsed: Parsed) -> None:
     run.check()
     truncate_tables(run.dispatcher, names, args["cascades"], args["restarts"], run.left_s)
     if args["restarts"]:
-        tables = truncated(run.dispatcher.backend.catalog(), names, args["cascades"])
+        tables = truncated(run.dispatcher.backend.catalog.tables, names, args["cascades"])
         for name in (each for table in tables for column in table.columns for each in column.owns):
             change_sequence(run, name, {"restart": None}, may_be_missing=True)
 

@@ -47,7 +47,7 @@ def create_schema(run: StatementRun, parsed: Parsed) -> None:
 def create_entry(run: StatementRun, entry: TableSchema) -> TableSchema:
     """Add an entry to the catalog. If another session does so first, the attempt is repeated."""
     try:
-        return cast("TableSchema", run.wait(run.dispatcher.backend.create_table(entry)))
+        return cast("TableSchema", run.wait(run.dispatcher.backend.ddl.create_table(entry)))
     except RefusedError:
         if entry.name in run.catalog():
             raise RefusedError(OUTDATED) from None

@@ -77,7 +77,7 @@ def create_sequence(run: StatementRun, parsed: Parsed) -> None:
                 with _staged(change, entry, state) as staged:
                     change.commit([staged, *owners])
             else:
-                change.result(change.backend.create_table(entry))
+                change.result(change.backend.ddl.create_table(entry))
         except RefusedError as error:
             raise (
                 RefusedError(OUTDATED) if Refused.of(error.reason) is Refused.TABLE_EXISTS else error
@@ -96,14 +96,14 @@ def _staged(
     """
     backend, scratch = change.backend, Namespace(schema=f"pg_temp_{secrets.choice(TEMPORARY_NUMBERS)}")
     name = SEQUENCE_ENTRY + scratch.prefix + entry.local_name
-    staged = change.result(backend.create_table(new_entry(name, scratch, entry.columns[0])))
+    staged = change.result(backend.ddl.create_table(new_entry(name, scratch, entry.columns[0])))
     try:
         if state:
             change.result(backend.sequences.set_last_value(staged.id, staged.columns[0].id, *state))
         yield replace(entry, id=staged.id, version=staged.version, columns=staged.columns, locked_by=None)
     except BaseException:
         with suppress(CrescandoError):
-            change.result(backend.drop_table(name))
+            change.result(backend.ddl.drop_table(name))
         raise
 
 
@@ -191,7 +191,7 @@ def change_sequence(run: StatementRun, name: str, options: _Options, *, may_be_m
             raise PostgresError("0A000", "cannot change ownership or type of identity sequence", hint=hint)
         if column != old.column:
             change.result(change.backend.sequences.expire_reserves(*old.key))
-        if new := find_sequence(change.backend.catalog(), name):
+        if new := find_sequence(change.backend.catalog.tables, name):
             run.dispatcher.home.current_values.follow(old, new)
 
     change.run(attempt)

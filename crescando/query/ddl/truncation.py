@@ -63,7 +63,7 @@ def _delete_rows(
     restart_identity: bool,
 ) -> None:
     while True:
-        statement.result(statement.backend.refresh_catalog())
+        statement.result(statement.backend.catalog.refresh())
         tables = truncated(transaction.catalog(), names, cascade)
         if restart_identity and any(column.identity for table in tables for column in table.columns):
             raise StatementError(

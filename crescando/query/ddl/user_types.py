@@ -48,7 +48,7 @@ def create_type(run: StatementRun, parsed: Parsed) -> None:
         entry = with_originals(replace(entry, owner=CLOCK.get().path.role), parsed.tree.args["originals"])
         run.check()
         try:
-            run.wait(change.backend.create_table(entry))
+            run.wait(change.backend.ddl.create_table(entry))
         except RefusedError:
             verified(run.catalog(), run.planned_for)  # Another session may have taken the name.
             raise

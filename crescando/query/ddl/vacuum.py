@@ -25,7 +25,7 @@ def vacuum(run: StatementRun, node: Node) -> None:
     backend = session.backend
     named = {each.args.get("stored") for each in node.args.get("expressions", ())}
     tables = [
-        each for each in run.wait(backend.refresh_catalog()).values() if not (each.view or each.is_hidden)
+        each for each in run.wait(backend.catalog.refresh()).values() if not (each.view or each.is_hidden)
     ]
     names = {each.id: each.name for each in tables if not named or each.name in named}
     for table in sorted(_skipped_tables(run, tuple(names))):
@@ -39,7 +39,7 @@ def _skipped_tables(run: StatementRun, tables: tuple[int, ...]) -> set[int]:
     """Ask every storage process, and begin again if one fails meanwhile."""
     backend, request = run.dispatcher.home.backend, partial(VacuumRequest, tables=tables)
     while True:
-        replies = {process: backend.ask(process, request) for process in run.wait(backend.holders())}
+        replies = {process: backend.ask(process, request) for process in run.wait(backend.config.holders())}
         _wait_for_all(run, replies)
         if not any(each.exception() for each in replies.values()):
             return {table for each in replies.values() for table in each.result().skipped}

@@ -156,7 +156,7 @@ class StatementRun:
     def catalog(self) -> Catalog:
         """Return the cluster's current catalog."""
         self.dispatcher.check_usable()
-        catalog: Catalog = self.wait(self.dispatcher.backend.refresh_catalog())
+        catalog: Catalog = self.wait(self.dispatcher.backend.catalog.refresh())
         return catalog
 
     def turn(self) -> Turn:
@@ -168,7 +168,7 @@ class StatementRun:
 
     def initial_catalog(self) -> Catalog:
         """Like `catalog`, but as of any time since the statement began, when translated DDL fetches it."""
-        return self.dispatcher.backend.catalog() if self.is_ddl and self.planned_for else self.catalog()
+        return self.dispatcher.backend.catalog.tables if self.is_ddl and self.planned_for else self.catalog()
 
 
 class StatementHandle(DelegatingHandle):

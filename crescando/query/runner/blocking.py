@@ -66,7 +66,7 @@ def _run_plan(run: StatementRun, params: Params, plan: SqlPlan) -> Any:
     run.is_ddl = plan.is_write and isinstance(plan, Definition)
     if run.is_ddl and run.planned_for:
         is_fetched = isinstance(run.planned_for, JustFetched)
-        verified(run.dispatcher.backend.catalog() if is_fetched else run.catalog(), run.planned_for)
+        verified(run.dispatcher.backend.catalog.tables if is_fetched else run.catalog(), run.planned_for)
     if isinstance(plan, Definition):
         if plan.parsed.tree.key == "create table":  # Other DDL would release the snapshot at once.
             _take_snapshot(run)

@@ -98,7 +98,7 @@ class InsertPlan(WritePlan):
         self.is_immediate &= len(self._rows) <= write_paths.REQUEST_ROWS
         self.is_immediate &= not (self._numbered or self._has_query)
         self._bytes_max = context.dispatcher.backend.request_bytes_max
-        self._borders = context.dispatcher.root.backend.borders
+        self._borders = context.dispatcher.root.backend.config.borders
         returning = self.order.of_inserted if self.order else self.returning
         shape = insert_shape(self._kind, self.schema, self._columns, returning)
         self._shape = msgspec.structs.replace(shape, names=-1)  # Any schema change makes it stale.

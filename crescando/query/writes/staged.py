@@ -322,7 +322,7 @@ def run_staged(
     fences_sources = is_joined or run.dispatcher.is_transaction
 
     def stage(merge: Merge, *, is_distinct: bool) -> tuple[int, ReturnedRows]:
-        merged = StagedChange(keyed := write.keyed(run, merge.change.backend.catalog()), params)
+        merged = StagedChange(keyed := write.keyed(run, merge.change.backend.catalog.tables), params)
         n_rows = sum(n for n, _ in merged.stage(run, merge, is_distinct=is_distinct))
         has_partners = write.change.source is not write.change.target
         if has_partners and not is_distinct and merge.target.has_repeats:

@@ -66,7 +66,7 @@ def run_staged_insert(
         large_change(run, insert.schema, takes_turn=takes_turn) as change,
         closing(StagingArea(change)) as area,
     ):
-        write = insert.rebound_write(run, change.backend.catalog())[1]
+        write = insert.rebound_write(run, change.backend.catalog.tables)[1]
         assert isinstance(write, Insert)
         replaces = write.conflict is not None and write.conflict.action == "REPLACE"
         change.require_support([insert.schema])
@@ -79,7 +79,7 @@ def run_staged_insert(
         proposed.stage(batches, insert.column_names)
 
         def bound() -> ProposedInsert:
-            context, write = insert.rebound_write(run, change.backend.catalog())
+            context, write = insert.rebound_write(run, change.backend.catalog.tables)
             assert isinstance(write, Insert)
             return (ReplacingInsert if replaces else _ConflictingInsert)(context, write, proposed, values)
 

@@ -63,7 +63,7 @@ def run_staged_merge(
     }
 
     def stage(attempt: Merge) -> MergeResult:
-        return _Staging(rebound(attempt.change.backend.catalog()), attempt, run, values).stage()
+        return _Staging(rebound(attempt.change.backend.catalog.tables), attempt, run, values).stage()
 
     with large_change(run, parts.table, takes_turn=takes_turn) as change:
         change.before_reading(read := _other_tables(parts))

@@ -16,6 +16,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.cluster.session.store import Session
 from crescando.common.threads import Future
 from crescando.composition.assembly import Assembly
+from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.reconnecting import ReconnectingBackend
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
@@ -62,6 +63,7 @@ class SimulatedBackend(ReconnectingBackend):
             self._new_core, self._find_cluster, cast("Any", self.loop), world.network, lambda: None
         )
         self.can_speculate = world.can_speculate
+        self.config.follow = self._follow  # type: ignore[method-assign]
         # Unique and, unlike the default, repeatable.
         self.sequences.reserves.store = self.core.me.incarnation
 
@@ -80,8 +82,8 @@ class SimulatedBackend(ReconnectingBackend):
 
         self.loop.call_soon(resume)
 
-    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
-        followed = super().follow(table, lease, lease_s, keeps_all)
+    def _follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
+        followed = ConfigRequests.follow(self.config, table, lease, lease_s, keeps_all)
         followed.add_done_callback(lambda _: self._leases.update({lease.hex(): self.generation}))
         return followed
 

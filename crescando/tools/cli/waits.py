@@ -24,7 +24,7 @@ def format_waits(store: Session) -> str:
     waits = {party: each.waiting for party, each in parties.items() if each.waiting is not None}
     if not waits:
         return ""
-    block(table.backend.refresh_catalog(), LISTING_S)
+    block(table.backend.catalog.refresh(), LISTING_S)
     names = {each.id: name for name, each in store._dispatcher.catalog().items()}
     rows = [("session", "waits for", "statement")]
     for party, waiting in sorted(waits.items()):

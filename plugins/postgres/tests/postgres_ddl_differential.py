@@ -137,7 +137,7 @@ def _stored_definitions(store):
     """Return the columns and constraints of the store, in the form of `Sequence._read_catalog`."""
     found = {}
     for name in (*store.tables(), *store.views()):
-        schema = store._dispatcher.backend.catalog()[name]
+        schema = store._dispatcher.backend.catalog.tables[name]
         if schema.view:
             found[name] = list(schema.column_names), set()
             continue

@@ -77,7 +77,7 @@ def serve(pipe, arguments, plant, log):
     def reply(backend):
         while True:
             pipe.recv()
-            pipe.send(backend.layout().result()[1].catalog)
+            pipe.send(backend.config.layout().result()[1].catalog)
 
     def run(server, *arguments, **options):
         threading.Thread(target=reply, args=(server.store._dispatcher.backend,), daemon=True).start()

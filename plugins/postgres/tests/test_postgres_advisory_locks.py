@@ -10,7 +10,7 @@ from test_postgres_dialect import referee  # noqa: F401
 from test_postgres_locks import connect, outcome
 from test_postgres_two_servers import servers  # noqa: F401
 
-from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.routing import named_locks
 from tests.scale import quick_cover, scaled
 
@@ -84,7 +84,7 @@ def test_a_deadlock_through_a_row_lock_is_detected(three):
 
 def test_the_locks_of_a_client_end_when_it_leaves_the_cluster(servers, three):  # noqa: F811
     with servers[0].store.session("leaving") as session:
-        session._dispatcher.backend.set_lock((9).to_bytes(8), 0, True).result(60)
+        session._dispatcher.backend.config.set_lock((9).to_bytes(8), 0, True).result(60)
         assert outcome(three[0], "SELECT pg_try_advisory_lock(9)") == [(False,)]
     end_s = time.monotonic() + 60
     while outcome(three[0], "SELECT pg_try_advisory_lock(9)") != [(True,)]:
@@ -93,7 +93,7 @@ def test_the_locks_of_a_client_end_when_it_leaves_the_cluster(servers, three):  
 
 def test_a_session_ends_if_its_server_was_expelled(three, monkeypatch):
     three[0].execute("SELECT pg_advisory_lock(1)")
-    monkeypatch.setattr(ConfigRequests, "process", None)
+    monkeypatch.setattr(ClientDriver, "process", None)
     assert [outcome(each, "SELECT 1") for each in three[:2]] == ["08006", [(1,)]]
 
 

@@ -134,7 +134,7 @@ def connections(conninfo, is_embedded, **options):
         theirs.execute(f"DROP TABLE IF EXISTS {', '.join(TABLES)} CASCADE")
         ours = dbapi.connect(store, autocommit=True) if is_embedded else connect(first.url)
         yield theirs, ours, connect(second.url)
-        catalog = store._dispatcher.backend.refresh_catalog().result()
+        catalog = store._dispatcher.backend.catalog.refresh().result()
         assert not [name for name, each in catalog.items() if each.is_hidden or each.locked_by]
 
 

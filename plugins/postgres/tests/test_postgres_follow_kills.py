@@ -97,10 +97,10 @@ class Cluster(Directory):
         with self._site.connect() as store:
 
             def is_repaired():
-                config = store._dispatcher.backend.layout().result()[1]
+                config = store._dispatcher.backend.config.layout().result()[1]
                 return config.storages != before and not (config.failed or config.changes or config.pending)
 
-            before = store._dispatcher.backend.layout().result()[1].storages
+            before = store._dispatcher.backend.config.layout().result()[1].storages
             os.kill(self._site.running.nodes[f"s{self._rng.randint(1, 3)}"], signal.SIGKILL)
             until(is_repaired, self._site.output)
 

@@ -113,7 +113,7 @@ def test_server_and_storage_processes_of_a_cluster_are_killed(tmp_path):
     with site.up(), site.connect() as store, serving(*target, "--client=admin") as witness:
 
         def is_repaired(before):
-            config = store._dispatcher.backend.layout().result()[1]
+            config = store._dispatcher.backend.config.layout().result()[1]
             return config.storages != before and not (config.failed or config.changes or config.pending)
 
         assert migrator.check(witness) == []
@@ -122,7 +122,7 @@ def test_server_and_storage_processes_of_a_cluster_are_killed(tmp_path):
                 if n % 5:
                     migrator.interrupt(server, server.process.pid)
                 else:
-                    before = store._dispatcher.backend.layout().result()[1].storages
+                    before = store._dispatcher.backend.config.layout().result()[1].storages
                     migrator.interrupt(server, site.running.nodes[f"s{n % 3 + 1}"])
                     until(partial(is_repaired, before), site.output)
                 until(lambda: not migrations.leftovers(witness.catalog()), "nothing is left over")

@@ -24,7 +24,7 @@ def compare(seed: int, storages: int, bytes_max: int | None) -> None:
             mirror.flush(position)
             flushed = {name: Counter(rows) for name, rows in source.rows.items()}
             assert {name: stored(store, name) for name in store.tables()} == flushed
-        assert not store._dispatcher.backend.stored_catalog().drafts
+        assert not store._dispatcher.backend.catalog.stored.drafts
 
 
 @quick_cases("1-*", "2-*")

@@ -2,7 +2,7 @@
 
 import psycopg
 
-from crescando.composition.backend.catalog import CatalogRequests
+from crescando.composition.backend.catalog import CatalogCache
 from crescando.composition.backend.config import ConfigRequests
 from crescando.errors import NoQuorumError
 
@@ -34,8 +34,8 @@ def test_outage_is_not_a_missing_object(fresh_server, monkeypatch):
         monkeypatch.context() as patch,
     ):
         connection.execute("CREATE TABLE flights (id int PRIMARY KEY)")
-        patch.setattr(CatalogRequests, "current_catalog", lambda _: None)  # As with remote routers.
-        patch.setattr(ConfigRequests, "_fetch_config", lambda _, done, __: done.set_exception(outage))
+        patch.setattr(CatalogCache, "current", lambda _: None)  # As with remote routers.
+        patch.setattr(ConfigRequests, "fetch", lambda _, done, __: done.set_exception(outage))
         for statement in STATEMENTS:
             for is_prepared in (False, True):
                 try:

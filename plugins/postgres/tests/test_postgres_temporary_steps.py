@@ -10,7 +10,7 @@ from test_postgres_dialect import ours, referee  # noqa: F401
 import crescando
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.sender import Sender
-from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from tests.engine.scan.programs.harness import spy
 from tests.scale import quick_cases, scaled
 
@@ -140,7 +140,7 @@ def test_most_steps_send_nothing_to_the_store(fresh_server, creation):
     oid = "SELECT 't20'::regclass::oid"
     with psycopg.connect(fresh_server.conninfo) as db:
         db.execute("CREATE TEMP TABLE t0 AS SELECT 1 AS a")
-        with spy(ConfigRequests, "_configure") as configure, spy(Sender, "send") as send:
+        with spy(ClientDriver, "configure") as configure, spy(Sender, "send") as send:
             db.execute("; ".join(steps))
         assert configure.call_count == 2  # Each reserves the ids of 16 more tables.
         assert not any(requests for (_, requests, *_), _ in send.call_args_list)
@@ -163,7 +163,7 @@ def test_a_directory_reopens_after_tables_were_created_out_of_order(tmp_path):
             assert db.execute("TABLE x").fetchall() == [(7,)]
         backend = store._dispatcher.backend
         assert not backend._deferred
-        assert not backend.stored_catalog().drafts
+        assert not backend.catalog.stored.drafts
     with crescando.open(tmp_path) as store:
         assert sorted(store.tables()) == ["kept", "other0", "other1"]
         assert store.sql("SELECT * FROM kept, other0, other1").rows() == [(7, 0, 1)]

@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -45,6 +46,7 @@ class Slow:
     def __init__(self) -> None:
         self.sent: list[tuple[Request, Pending]] = []
         self.long_tables = {}
+        self.config = SimpleNamespace(borders=tuple)
         self.controls: list[tuple[str, Future[None]]] = []
 
     def submit_batch(self, requests, pendings) -> None:
@@ -52,9 +54,6 @@ class Slow:
 
     def flush(self) -> None:
         """Nothing waits for a turn's end."""
-
-    def borders(self) -> tuple[int, ...]:
-        return ()
 
     def abort_load(self, load: LoadId) -> Future[None]:
         return self._control("abort")

@@ -265,7 +265,7 @@ def test_a_backend_that_cannot_refresh_is_told_to_the_waiter(
 ) -> None:
     failed: Future[dict[str, TableSchema]] = Future()
     failed.set_exception(LostError("no router"))
-    monkeypatch.setattr(backend, "refresh_catalog", lambda: failed)
+    monkeypatch.setattr(backend.catalog, "refresh", lambda: failed)
     backend.fail_next.append(SchemaChanged("one"))
 
     with pytest.raises(LostError):

@@ -17,17 +17,17 @@ def test_a_rewrite_does_not_fill_the_copy_of_another(monkeypatch):
         backend, loads = store._dispatcher.backend, []
 
         def create_after_losing_the_lock(copy):
-            release(store._dispatcher, {"t": backend.catalog()["t"]}).result(30)
+            release(store._dispatcher, {"t": backend.catalog.tables["t"]}).result(30)
             stack.enter_context(locked(other._dispatcher, ["t"], 30))
-            created = other._dispatcher.backend.create_table(copy)
+            created = other._dispatcher.backend.ddl.create_table(copy)
             created.result(30)
-            backend.refresh_catalog().result(30)
+            backend.catalog.refresh().result(30)
             return created
 
         begin_load = backend.begin_load
-        monkeypatch.setattr(backend, "create_table", create_after_losing_the_lock)
+        monkeypatch.setattr(backend.ddl, "create_table", create_after_losing_the_lock)
         monkeypatch.setattr(backend, "begin_load", lambda begin: loads.append(begin) or begin_load(begin))
         with pytest.raises(DeadlineError):
             store.sql("ALTER TABLE t ALTER n TYPE bigint", timeout_s=1)
-        assert any(each.is_hidden for each in backend.catalog().values())
+        assert any(each.is_hidden for each in backend.catalog.tables.values())
         assert not loads

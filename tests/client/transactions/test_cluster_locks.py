@@ -337,7 +337,7 @@ def expel(session, monkeypatch):
     """Remove a client from the cluster; return the function that lets it join again."""
     backend, table = session._dispatcher.backend, locks_of(session)
     monkeypatch.setattr(backend, "_on_discovered", lambda _: setattr(backend, "_is_searching", False))
-    backend.order(Leave(backend.process))
+    backend.config.order(Leave(backend.process))
     until(lambda: backend.core.is_closed, "it has learned of its expulsion")
 
     def resume():

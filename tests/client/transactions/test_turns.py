@@ -210,7 +210,7 @@ def test_a_large_transaction_does_not_overtake_one_that_waits_for_its_table(pair
     def slow_to_wake(forks, table):
         is_waiter = is_in(second)(forks._session)
         await_holder(forks, table)
-        if is_waiter and not second._dispatcher.backend.refresh_catalog().result()["parent"].locked_by:
+        if is_waiter and not second._dispatcher.backend.catalog.refresh().result()["parent"].locked_by:
             rival.overtake()
             orders.append(rival.n_overtaken)
 
@@ -288,7 +288,7 @@ def test_a_fenced_attempt_can_end_in_any_way(pair, ending):
             increment(first)
             transaction.sql("UPDATE parent SET n = 0 WHERE id = 3")
             return None
-        assert second._dispatcher.backend.refresh_catalog().result()["parent"].fence
+        assert second._dispatcher.backend.catalog.refresh().result()["parent"].fence
         if ending == "raises":
             raise LookupError(n)
         return transaction.sql("UPDATE parent SET n = 7").affected if ending == "stages" else n
@@ -345,7 +345,7 @@ def test_a_forgotten_turn_ends_by_itself(pair, monkeypatch):
     monkeypatch.setattr(turns, "TURN_S", 0.05)
     with first.begin(locks=True) as large:
         large.sql("UPDATE parent SET n = 1")
-        second._dispatcher.backend.refresh_catalog().result()
+        second._dispatcher.backend.catalog.refresh().result()
         turns.Turn(second._dispatcher).take(["parent"])
     update_all(first)
     assert first.sql("SELECT max(n) FROM parent").rows() == [(2,)]

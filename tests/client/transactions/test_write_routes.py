@@ -267,7 +267,7 @@ def run_case(store, case, n_rows=N_ROWS, lowered=thresholds):
             stack.callback(other.rollback)
             with patch.object(write_paths, "LARGE_ROWS", -1):
                 other.sql(f"UPDATE {names['t']} SET v = 0 WHERE id > 1000000")
-            catalog = store._dispatcher.backend.refresh_catalog().result()
+            catalog = store._dispatcher.backend.catalog.refresh().result()
             assert write_paths.is_busy(catalog, catalog[names["t"]])
         level = None if case.level == "default" else case.level
         routes = stack.enter_context(observed_routes())

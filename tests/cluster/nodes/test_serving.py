@@ -207,7 +207,7 @@ def test_an_ordinary_client_changes_rows_and_tables_and_nothing_else(
             DropChange(MessageId(ProcessId("client", "other", 1), 1), "since I say so"),
         ):
             with pytest.raises(RefusedError, match=denial):
-                cluster.default.order(order, lambda number: None).result(PATIENCE_S)
+                cluster.default.config.order(order, lambda number: None).result(PATIENCE_S)
 
         after = cluster.config()
         assert (after.ring, after.changes, after.storages) == (before.ring, before.changes, before.storages)

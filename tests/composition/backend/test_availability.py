@@ -254,8 +254,8 @@ def test_planted_bug_that_ignores_columns_changes_an_answer(new_site, monkeypatc
 
 def test_join_uses_the_columns_of_all_its_tables(new_site):
     site = new_site(storages=3)
-    sent, submit = [], site.backend._request
-    site.backend._request = lambda batch: (sent.extend(batch.requests), submit(batch))
+    sent, submit = [], site.backend.request
+    site.backend.request = lambda batch: (sent.extend(batch.requests), submit(batch))
     site.sql(JOIN)
     flights, planes = (site.store.table(name).schema.id for name in ("flights", "planes"))
     assert session_writes._used_columns(sent[-1]) == {flights: {1, 2}, planes: {0, 1}}
@@ -488,14 +488,14 @@ def test_a_pin_beside_a_hanging_replica_names_all_others(new_site, seed):
 
 
 def test_a_pin_that_times_out_names_the_missing_replica_and_is_released(new_site, monkeypatch):
-    site, released, send = new_site(storages=2, replication=1), [], SimulatedBackend._send_to
+    site, released, send = new_site(storages=2, replication=1), [], SimulatedBackend.send_to
 
     def record(backend, process, make_message, callback):
         if isinstance(getattr(make_message(0), "question", None), ReleasePin):
             released.append(process)
         send(backend, process, make_message, callback)
 
-    monkeypatch.setattr(SimulatedBackend, "_send_to", record)
+    monkeypatch.setattr(SimulatedBackend, "send_to", record)
     site.cut_off(site.victim)
     with pytest.raises(DeadlineError, match=f"no response from {site.victim}"):
         site.call(lambda: site.store.pin("flights", timeout_s=2))

@@ -77,7 +77,7 @@ def begin_rewrite(store):
     """Lock a table and fill its hidden copy, as a client does that is about to swap them."""
     change = SchemaChange(store._dispatcher, None, "the rewrite")
     locked = replace(store.table(ODD).schema, locked_by=ProcessId("client", "any"))
-    table = change.result(change.backend.redefine([locked]))[ODD]
+    table = change.result(change.backend.ddl.redefine([locked]))[ODD]
     copy = create_copy(change, table, table)
     with change.pin([ODD]) as pinned:
         assert fill(change, pinned, table, Alteration(table, {"n": "-n"}), copy)
@@ -98,7 +98,7 @@ def definitions(store):
             version=0,
             referenced_by=frozenset(each.referenced_by),
         )
-        for name, each in store._dispatcher.backend.refresh_catalog().result().items()
+        for name, each in store._dispatcher.backend.catalog.refresh().result().items()
     }
 
 

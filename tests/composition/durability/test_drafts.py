@@ -33,7 +33,7 @@ def check(store, n):
     def query(sql):
         return store.sql(sql).rows()
 
-    catalog = store._dispatcher.backend.layout().result()[1].catalog
+    catalog = store._dispatcher.backend.config.layout().result()[1].catalog
     assert migrations.leftovers(catalog) == []
     assert migrations.version("a", query) == n
     assert migrations.observed("a", catalog.tables, query) == migrations.expected("a", n)
@@ -129,11 +129,13 @@ def test_a_backup_restores_databases_schemas_and_sequences(tmp_path):
         run(store, "ALTER TABLE s.t ALTER k SET DEFAULT nextval('s.n')", "INSERT INTO s.t (e) VALUES ('a')")
         run(store, "COMMENT ON TABLE s.t IS 'kept'", "DROP SCHEMA public", "SELECT setval('s.n', 70)")
         backup(store, tmp_path)
-        saved = {name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog().items()}
+        saved = {
+            name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog.tables.items()
+        }
     with opened() as store:
         restore(store, tmp_path)
         assert {
-            name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog().items()
+            name: (x.namespace, x.comments) for name, x in store._dispatcher.backend.catalog.tables.items()
         } == saved
         store.sql("INSERT INTO s.t DEFAULT VALUES")
         assert store.sql("SELECT * FROM s.t ORDER BY k").rows() == [(1, "a"), (71, None)]

@@ -39,7 +39,7 @@ def create(store, name):
     for statement in OBJECTS.format(name).split(";"):
         store.sql(statement)
     # Only the server parses CREATE DATABASE.
-    store._dispatcher.backend.create_table(database_entry(store.schemas(), name)).result()
+    store._dispatcher.backend.ddl.create_table(database_entry(store.schemas(), name)).result()
     schema = TableSchema(f"{name}/public.t", (ColumnDef("id", DataType.INT64),), "")
     store.create_table(schema).insert([{"id": 1}]).result()
 

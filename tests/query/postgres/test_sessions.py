@@ -22,6 +22,7 @@ from crescando.errors import (
     TableChangedError,
 )
 from crescando.tools.cli.main import main
+from tests.client.backend import AlteredCatalog
 from tests.sql import differential
 from tests.stored_sql import stored_sql
 from tests.system import require
@@ -207,8 +208,8 @@ def test_a_statement_is_translated_again_after_ddl_of_another_session(store, how
         store.sql("ALTER TABLE t ALTER a TYPE numeric(4,1)")
         # The session learns of the change only after it has translated the statement.
         backend, outdated = session._dispatcher.backend, [old] * 2
-        current = backend.catalog
-        monkeypatch.setattr(backend, "catalog", lambda: outdated.pop() if outdated else current())
+        stale = AlteredCatalog(backend.catalog, lambda current: outdated.pop() if outdated else current)
+        monkeypatch.setattr(backend, "catalog", stale)
         insert = "INSERT INTO t VALUES ($1)"
         if how == "sql_many":
             session.sql_many(insert, [[Decimal("2.5")]])

@@ -73,7 +73,7 @@ class TableLocks:
         yield from self.await_free(table, LockMode.ROW_EXCLUSIVE)
         backend = self._session.unordered.backend
         while (
-            table.locked_by and (yield from result_steps(backend.refresh_catalog())).get(table.name) == table
+            table.locked_by and (yield from result_steps(backend.catalog.refresh())).get(table.name) == table
         ):
             yield from self.await_change(table)
 

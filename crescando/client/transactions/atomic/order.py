@@ -23,7 +23,7 @@ from functools import partial
 from itertools import accumulate, chain, islice, takewhile
 from typing import Any, cast
 
-from crescando.client.execution.backend import Backend
+from crescando.client.execution.backend import ORDERED, Backend, Intercepted, former_names
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
@@ -53,10 +53,7 @@ from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.locking.queues import Wait
 from crescando.roles.protocol.requests import Request, RequestBatch, SchemaChanged
 
-_ORDERED = frozenset(
-    {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
-    | {"publish", "redefine", "rename_column", "stage", "take_snapshot"}
-)
+_ORDERED = frozenset({"begin_load", "pin", "publish", "stage", "take_snapshot"})
 """The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
 
 _MEASURED_MAX = 1_024
@@ -85,6 +82,7 @@ class _Generating:
 _Entry = AtomicWrite | _Held | _Generating
 
 
+@former_names
 class SessionOrder:
     """The queue of a session's all-or-nothing writes and of the operations behind them. It is thread-safe."""
 
@@ -257,6 +255,8 @@ class SessionOrder:
 
     def __getattr__(self, name: str) -> Any:
         member = getattr(self._backend, name)
+        if name in ORDERED:
+            return Intercepted(member, ORDERED[name], self._hold_request)
         return partial(self._hold_request, member) if name in _ORDERED else member
 
     @property

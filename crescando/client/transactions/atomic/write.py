@@ -815,7 +815,7 @@ class AtomicWrite:
     def _follow_schema(self) -> Steps[bool]:
         """Refresh the catalog and plan again; return whether a table has changed."""
         before = self._dispatcher.catalog()
-        yield (refreshed := self._dispatcher.backend.refresh_catalog())
+        yield (refreshed := self._dispatcher.backend.catalog.refresh())
         catalog = refreshed.result()
         if any(catalog.get(schema.name) != schema for schema in map(_schema, self._writes)):
             from crescando.client.transactions.versions import following_locks
@@ -908,7 +908,7 @@ class AtomicWrite:
         """Bind the write to the version that its table has after the fence of a merge."""
         from crescando.client.transactions.versions import bound_to, is_equivalent
 
-        yield (refreshed := self._dispatcher.backend.refresh_catalog())
+        yield (refreshed := self._dispatcher.backend.catalog.refresh())
         old = _schema(self._request)
         if (new := refreshed.result().get(old.name)) is not None and is_equivalent(old, new):
             self._request = bound_to(self._request, new)

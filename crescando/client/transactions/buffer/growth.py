@@ -37,7 +37,7 @@ def require_room(dispatcher: Dispatcher, update: Request, n_bytes: int) -> Steps
     """Raise `MemoryFullError` unless each storage process can take its share of some more bytes."""
     assert update.schema is not None
     backend = dispatcher.backend
-    everyone, replicas = backend.ring_members(), backend.ring_members(_ONE_KEY)
+    everyone, replicas = backend.config.ring_members(), backend.config.ring_members(_ONE_KEY)
     yield from (everyone, replicas)
     rooms = {process: backend.ask_room(process) for process in everyone.result()}
     yield from rooms.values()

@@ -164,12 +164,12 @@ def _resend(
     tables: Sequence[TableSchema] = ()
     asks_holders = False
     used = {each.shape.table for each in request.steps}
-    cached = (each for each in backend.catalog().values() if each.id in used and each.id not in held)
+    cached = (each for each in backend.catalog.tables.values() if each.id in used and each.id not in held)
     must_refresh = not held or any(each.locked_by for each in cached)
     while True:
         sender.check_running()
         if must_refresh:
-            yield backend.refresh_catalog()
+            yield backend.catalog.refresh()
         must_refresh = True
         if locker is not None and locker.error is not None:
             raise locker.error
@@ -229,7 +229,7 @@ def _await_statement(sender: Sender, table: TableSchema) -> Steps[bool]:
     if not table.fence.is_lasting:
         yield from await_change(sender.home.unordered, table)
     elif not (yield from await_statement(backend.locks.questions, table)):
-        yield (refreshed := backend.refresh_catalog())
+        yield (refreshed := backend.catalog.refresh())
         return bool(refreshed.result().get(table.name) != table)
     return True
 
@@ -257,7 +257,7 @@ def _is_blocked(sender: Sender, passage: Passage, tables: Sequence[TableSchema])
     with suppress(SchemaChanged):
         if not (yield from passage.is_open(sender.home)):
             return True
-    yield (refreshed := sender.home.backend.refresh_catalog())
+    yield (refreshed := sender.home.backend.catalog.refresh())
     return None if all(refreshed.result().get(each.name) == each for each in tables) else False
 
 
@@ -280,7 +280,7 @@ def passing_fences(
 
 def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> list[TableSchema]:
     """Return the tables of requests; raise `ConflictError` unless each `is_equivalent`."""
-    by_id, found = {each.id: each for each in sender.home.backend.catalog().values()}, {}
+    by_id, found = {each.id: each for each in sender.home.backend.catalog.tables.values()}, {}
     for old in {id(each.schema): each.schema for each in requests if each.schema}.values():
         new = by_id.get(old.id)
         if new is None or (new.version != old.version and not is_equivalent(old, new)):
@@ -293,7 +293,7 @@ def current_tables(sender: Sender, requests: Sequence[Request | BatchStep]) -> l
 
 def for_current_version(sender: Sender, read: Request) -> Steps[Request]:
     """Return a read for its table's latest version, which may have a fence; see `current_tables`."""
-    yield sender.home.backend.refresh_catalog()
+    yield sender.home.backend.catalog.refresh()
     return bound_to(read, *current_tables(sender, [read]))
 
 

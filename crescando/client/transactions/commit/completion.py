@@ -59,7 +59,7 @@ def complete(work: Workspace, *, has_writes: bool) -> Steps[int | None]:
         return (yield from ending.alone(writes))
     except (SchemaChanged, RefusedError) as error:
         ending.is_sent = False
-        yield (refreshed := work.backend.refresh_catalog())
+        yield (refreshed := work.backend.catalog.refresh())
         if isinstance(error, SchemaChanged) and work.follow_versions():
             return (yield from complete(work, has_writes=has_writes))
         catalog, used = refreshed.result(), [each.layout.schema for each in work.overlays.values()]

@@ -55,7 +55,7 @@ def publish_steps(
     """
     backend, position = sender.home.backend, None
     writes = [each for each in writes if each.shape.table not in dropped]
-    catalog = backend.stored_catalog()
+    catalog = backend.catalog.stored
     held = set(catalog.draft(backend.process, owner).held)
     others = [x for x in (*(read.check for read in reads), *writes) if x.shape.table not in held]
     is_temporary = are_temporary((*tables, *map(catalog.by_id, dropped)))
@@ -106,11 +106,11 @@ def _lock(sender: Sender, owner: int, locks: TableLocks, requests: Sequence[Requ
             if not is_contention(error):
                 raise
             refusal = error.reason
-        yield backend.refresh_catalog()
+        yield backend.catalog.refresh()
         sender.turn.take(each.name for each in tables)
-        if (obstacle := locked_table(backend.catalog(), refusal)) is not None:
+        if (obstacle := locked_table(backend.catalog.tables, refusal)) is not None:
             yield from locks.await_change(obstacle)
-            yield backend.refresh_catalog()
+            yield backend.catalog.refresh()
 
 
 def _validate(sender: Sender, reads: Sequence[RecordedRead], locks: Sequence[HeldLock]) -> Steps[None]:
@@ -129,7 +129,7 @@ def _certify(
     """Submit an ordinary commit for the current versions of its tables."""
     backend = sender.home.backend
     request = commit_request(reads, writes, locks, backend.request_bytes_max)
-    request = for_versions(request, backend.catalog().values())
+    request = for_versions(request, backend.catalog.tables.values())
     (pending,) = sender.send([passing_fences(sender, request)[0] or request])
     on_sent()
     yield pending
@@ -148,6 +148,6 @@ def _send(
     position = None if isinstance(pending.exception(), CountUnknownError) else position_of(pending)
     with suppress(ClosedError):
         if process is not None:
-            backend.note_published(tables, process)
-        yield backend.refresh_catalog()
+            backend.catalog.note_published(tables, process)
+        yield backend.catalog.refresh()
     return position

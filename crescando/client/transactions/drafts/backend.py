@@ -6,7 +6,7 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from crescando.client.execution.backend import Backend
+from crescando.client.execution.backend import Backend, CachedCatalog, former_names
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, PrivateTables
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import then
@@ -58,17 +58,33 @@ class DraftDispatcher(Dispatcher):
         """Do nothing: the transaction has prepared for it."""
 
 
+class _PrivateCache:
+    """A `CachedCatalog` whose `tables` are those that a transaction sees."""
+
+    def __init__(self, cache: CachedCatalog, tables: Callable[[], Catalog]) -> None:
+        self._cache, self._tables = cache, tables
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._cache, name)
+
+    @property
+    def tables(self) -> Catalog:
+        return self._tables()
+
+    def refresh(self) -> Future[Catalog]:
+        return then(self._cache.refresh(), lambda _: self._tables())
+
+
+@former_names
 class PrivateBackend:
     """A `Backend` with a private `catalog`."""
 
     def __init__(self, backend: Backend, draft: _Draft, catalog: Callable[[], Catalog]) -> None:
-        self._backend, self._draft, self.catalog = backend, draft, catalog
+        self._backend, self._draft = backend, draft
+        self.catalog = _PrivateCache(backend.catalog, catalog)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._backend, name)
-
-    def refresh_catalog(self) -> Future[Catalog]:
-        return then(self._backend.refresh_catalog(), lambda _: self.catalog())
 
     def submit_batch(
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
@@ -86,23 +102,32 @@ class PrivateBackend:
 
 
 class DraftBackend(PrivateBackend):
-    """Also keeps DDL in the draft. That blocks, and returns completed futures."""
+    """Also keeps DDL in the draft."""
+
+    @property
+    def ddl(self) -> _DraftDdl:
+        return _DraftDdl(self._draft, self.catalog)
+
+
+class _DraftDdl:
+    """A `Ddl` that changes a draft. Its methods block, and return completed futures."""
+
+    def __init__(self, draft: _Draft, catalog: _PrivateCache) -> None:
+        self._draft, self._catalog = draft, catalog
 
     def __getattr__(self, name: str) -> Any:
-        if name in ("add_column", "drop_column", "drop_table", "rename_column"):
-            return partial(_completed, self._draft.apply, name)
-        return getattr(self._backend, name)
+        return partial(_completed, self._draft.apply, name)
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         create = self._draft.create_copy if schema.is_hidden else partial(self._draft.apply, "create_table")
-        return then(_completed(create, schema), lambda _: self.catalog()[schema.name])
+        return then(_completed(create, schema), lambda _: self._catalog.tables[schema.name])
 
     def redefine(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Future[Catalog]:
         if any(each.is_hidden for each in tables):
             done = _completed(self._draft.redefine_copies, tables)
         else:
             done = _completed(self._draft.apply, "redefine", tables, dropped)
-        return then(done, lambda _: self.catalog())
+        return then(done, lambda _: self._catalog.tables)
 
 
 def _completed(action: Callable[..., None], *arguments: object) -> Future[None]:

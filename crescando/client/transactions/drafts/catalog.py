@@ -51,7 +51,7 @@ class PrivateCatalog:
 
     def current(self) -> Catalog:
         """Return the tables by name, as one object until they change."""
-        committed, definitions, latest = self._backend.catalog(), self.definitions, self._latest
+        committed, definitions, latest = self._backend.catalog.tables, self.definitions, self._latest
         if latest[0] is not committed or latest[1] is not definitions:
             tables = self.over(committed)
             latest = self._latest = committed, definitions, latest[2] if tables == latest[2] else tables
@@ -103,7 +103,7 @@ class PrivateCatalog:
 
     def annotate(self, table: TableSchema) -> None:
         """Like `update`, for a private definition that keeps its name and version. It spares `over`."""
-        committed, tables = self._backend.catalog(), self.current()
+        committed, tables = self._backend.catalog.tables, self.current()
         self.definitions = Definitions({**self.definitions.tables, table.id: table})
         self._latest = committed, self.definitions, {**tables, table.name: table}
 

@@ -255,7 +255,7 @@ class Draft:
             except RefusedError as error:
                 if not is_contention(error):
                     raise
-                interruptibly(result_steps(self._backend.refresh_catalog()))
+                interruptibly(result_steps(self._backend.catalog.refresh()))
                 return False
             self._update(Definitions({each.id: each for each in wanted}))
         return True
@@ -452,7 +452,7 @@ class Draft:
             return
         for each in self.rows.overlays.values():
             self._wait(each.reads.compute_digests())
-        committed = [x for x in self._backend.catalog().values() if x.id in keys and not x.is_hidden]
+        committed = [x for x in self._backend.catalog.tables.values() if x.id in keys and not x.is_hidden]
         if not are_temporary(each for each in committed if not each.view):
             sender.release_snapshot()
             return

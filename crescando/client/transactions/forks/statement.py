@@ -82,7 +82,7 @@ class ForkedChange(LargeChange):
     def _catalog(self) -> Catalog:
         """Return the private catalog with the hidden tables, among which are those of staged rows."""
         draft = self.forks.draft
-        sources = self._work.home.backend.catalog(), draft.catalog.current(), self._loaded
+        sources = self._work.home.backend.catalog.tables, draft.catalog.current(), self._loaded
         if any(old is not new for old, new in zip(self._latest, sources, strict=False)):
             hidden = {x: y for x, y in sources[0].items() if y.is_hidden and y.id not in draft.catalog.stored}
             loaded = {} if self._loaded is None else {self._loaded.name: self._loaded}

@@ -122,12 +122,12 @@ class ForkedTables:
             except (RefusedError, SchemaChanged) as error:
                 if isinstance(error, RefusedError) and not is_contention(error):
                     raise
-                interruptibly(result_steps(work.backend.refresh_catalog()))
+                interruptibly(result_steps(work.backend.catalog.refresh()))
         return table
 
     def await_holder(self, table: TableSchema) -> None:
         """Wait until another session's lock on a table has changed, or raise `BusyTableError`."""
-        catalog = interruptibly(result_steps(self._work.backend.refresh_catalog()))
+        catalog = interruptibly(result_steps(self._work.backend.catalog.refresh()))
         if catalog.get(table.name) != table:
             return
         # A transaction without row locks does not wait for DDL unless it must.

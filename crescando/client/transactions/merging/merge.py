@@ -143,7 +143,7 @@ class LargeChange(SchemaChange):
 
     def _await_lock(self, refusal: str) -> None:
         """See `SchemaChange._await_lock`. The next attempt decides whether to wait for a transaction."""
-        table = locked_table(self.backend.catalog(), refusal)
+        table = locked_table(self.backend.catalog.tables, refusal)
         if table is None or table.fence is None or not table.fence.is_lasting:
             super()._await_lock(refusal)
 

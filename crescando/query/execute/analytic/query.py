@@ -162,7 +162,7 @@ class AnalyticQuery:
             )
             if len(stored) < len(program.extracts):
                 known.update(_given_rows(self._bound[0], program, position))
-            catalog = dispatcher.backend.catalog()
+            catalog = dispatcher.backend.catalog.tables
             pages = [
                 known.get(x)
                 or [
@@ -214,7 +214,7 @@ class AnalyticQuery:
         values = {**bindings(self._keys, given), FUNCTIONS_KEY: functions}
 
         def current() -> Catalog:
-            refreshing = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog")
+            refreshing = ControlHandle(dispatcher, dispatcher.backend.catalog.refresh(), len, "the catalog")
             if is_urgent(params, planned_for):
                 with suppress(OperationError):
                     refreshing.result(_URGENT_S)

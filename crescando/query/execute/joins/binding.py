@@ -118,7 +118,7 @@ class JoinRead:
 
     def request(self, backend: Backend, parameters: tuple[Any, ...]) -> Request:
         """Return one execution, for the processes from which its result can come."""
-        ranges = self.ranges(parameters) if backend.borders() else (FULL_RING,)
+        ranges = self.ranges(parameters) if backend.config.borders() else (FULL_RING,)
         return Request(self.shape, parameters, ranges, schema=self.schemas[self.shape.table])
 
     def ranges(self, parameters: tuple[Any, ...]) -> Ranges:

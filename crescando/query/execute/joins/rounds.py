@@ -218,7 +218,7 @@ class JoinRound:
 
     def _plain(self, read: _RoundRead, local: Scope) -> Reading[_Result]:
         bound, backend = read.bound, self._reader.backend
-        ranges = local or (bound.ranges(read.parameters) if backend.borders() else (FULL_RING,))
+        ranges = local or (bound.ranges(read.parameters) if backend.config.borders() else (FULL_RING,))
         shape = bound.floating if self._reader.floats else bound.shape
         request = Request(shape, read.parameters, ranges, schema=bound.schemas[shape.table])
         if not are_short(read.parameters):

@@ -43,7 +43,7 @@ def stream_join(
     plan, is_partitioned = bound.plan, home.backend.is_partitioned
     if is_partitioned and bound.local_ranges(parameters):
         return None
-    ranges = bound.ranges(parameters) if home.backend.borders() else (FULL_RING,)
+    ranges = bound.ranges(parameters) if home.backend.config.borders() else (FULL_RING,)
     warnings: list[str] = []
 
     def make_request(snapshot: Snapshot) -> Request:

@@ -44,7 +44,7 @@ class _SharedDraft:
         if ended and not self.live:
             self.link.discard(self.owner)
         elif ended:
-            catalog = self.link.backend.catalog()
+            catalog = self.link.backend.catalog.tables
             ids = sorted(catalog[each.table.name].id for each in ended if each.table.name in catalog)
             with suppress(ClosedError):
                 self.link.backend.stage(self.owner, released=ids)
@@ -91,7 +91,7 @@ class HiddenCopy:
     @property
     def stored(self) -> TableSchema:
         """The definition of the hidden table."""
-        if (found := self._link.backend.catalog().get(self.table.name)) is None:
+        if (found := self._link.backend.catalog.tables.get(self.table.name)) is None:
             raise ConflictError(f"the store has discarded the new copy of table {self.schema.name!r}; retry")
         return found
 
@@ -104,7 +104,7 @@ class HiddenCopy:
         link, stored = self._link, self.stored
         typed, backend = convert_rows(stored, rows, nan_is_null=False), link.backend
         requests = load_requests(
-            Kind.INSERT, stored, typed, (), backend.request_bytes_max, borders=backend.borders
+            Kind.INSERT, stored, typed, (), backend.request_bytes_max, borders=backend.config.borders
         )
         with closing(Sender(link.dispatcher)) as sender:
             for each in requests:

@@ -131,7 +131,7 @@ class Entries:
             hidden = [self._link.storage_for(each) for each in added]
             with self._link.locking(locked, hidden=hidden) as owner:
                 self._row.verify()
-                staged = self._link.backend.catalog()
+                staged = self._link.backend.catalog.tables
                 new_ids = [table_of(staged, each.name).id for each in hidden]
                 changed = [*changed, *(replace(x, id=key) for x, key in zip(added, new_ids, strict=True))]
                 state = state if note is None else State(state.position, note)
@@ -149,7 +149,9 @@ class Entries:
     def views(self) -> dict[str, str]:
         """Return the version of each view of this mirror, by name."""
         options = {
-            x.name: dict(x.options) for x in self._link.backend.catalog().values() if x.view and x.options
+            x.name: dict(x.options)
+            for x in self._link.backend.catalog.tables.values()
+            if x.view and x.options
         }
         return {x: own[SOURCE_VERSION] for x, own in options.items() if own.get(SOURCE_VIEW) == self._name}
 
@@ -238,7 +240,7 @@ class Entries:
             outdated = [(x, mark) for x, mark in found if dict(x.options).get(ROW_SECURITY) != mark]
             return Change([with_option(x, ROW_SECURITY, mark) for x, mark in outdated])
 
-        if change_of(self._link.backend.catalog()).changed:
+        if change_of(self._link.backend.catalog.tables).changed:
             self.commit(change_of)
 
     def reunite_views(self) -> dict[str, list[str]]:
@@ -246,7 +248,7 @@ class Entries:
 
         Return the former names that remain to each view which has followed a rename of this mirror.
         """
-        catalog = self._link.backend.catalog()
+        catalog = self._link.backend.catalog.tables
         own = {*self.views(), *(name for name, each in catalog.items() if each.followed == self._name)}
         marked = (each for each in catalog.values() if FORMER_SOURCES in dict(each.options))
         found = {

@@ -91,7 +91,7 @@ class Link:
         All tables advance together, so one forgotten transaction would otherwise stop them all.
         """
         end_s = time.monotonic() + LOCK_WAIT_S
-        while locked := [x for x in self.backend.catalog().values() if x.locked_by and x.id in ids]:
+        while locked := [x for x in self.backend.catalog.tables.values() if x.locked_by and x.id in ids]:
             if (left_s := end_s - time.monotonic()) <= 0:
                 owner = self.new_draft()
                 try:
@@ -100,7 +100,7 @@ class Link:
                     self.discard(owner)
                 return
             block(self.backend.locks.watch(locked[0], left_s).context.done, left_s)
-            self.result(self.backend.refresh_catalog())
+            self.result(self.backend.catalog.refresh())
 
     @contextmanager
     def locking(
@@ -123,6 +123,6 @@ class Link:
         """Commit a draft together with writes."""
         if writes:
             self.write(self.backend.publication(owner, tables, dropped, writes, is_mirror=True))
-            self.result(self.backend.refresh_catalog())
+            self.result(self.backend.catalog.refresh())
         else:
             self.result(self.backend.publish(owner, tables, dropped, is_mirror=True))

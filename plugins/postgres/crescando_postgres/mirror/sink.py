@@ -103,7 +103,7 @@ class Mirror:
         self.tables = self._own_tables()
 
     def _own_tables(self) -> dict[str, TableSchema]:
-        catalog = self._link.backend.catalog()
+        catalog = self._link.backend.catalog.tables
         return {name: x for name, x in catalog.items() if x.followed == self._name and x.is_listed}
 
     @property
@@ -150,7 +150,7 @@ class Mirror:
 
     def sizes(self, tables: Collection[str]) -> dict[str, int]:
         """Return the approximate bytes of those of some tables that are stored."""
-        catalog = self._link.backend.catalog()
+        catalog = self._link.backend.catalog.tables
         if not (stored := [name for name in tables if name in catalog and not catalog[name].view]):
             return {}
         with SchemaChange(self._link.dispatcher, None, WHAT).pin(stored) as pinned:
@@ -158,7 +158,7 @@ class Mirror:
 
     def n_processes(self) -> int:
         """Return the number of storage processes that hold rows."""
-        return len(self._link.result(self._link.backend.ring_members()))
+        return len(self._link.result(self._link.backend.config.ring_members()))
 
     # Rows.
 
@@ -201,7 +201,7 @@ class Mirror:
         changes = self._changes[table]
         try:
             if (copy := self._copies.get(table)) is None:
-                stored = table_of(self._link.backend.catalog(), table)
+                stored = table_of(self._link.backend.catalog.tables, table)
                 copy = self._copies[table] = create_copies(self._link, [stored])[0]
                 # The table keeps the rows that its fork replaces, which outweigh any buffer.
                 self._rewritten_bytes[table] += self._bytes_max
@@ -222,7 +222,7 @@ class Mirror:
 
     def stage_all(self, schemas: Sequence[TableSchema]) -> list[HiddenCopy]:
         """Like `stage`, in one change of the catalog. Adopt the tables for one `flush`, or `discard` them."""
-        catalog = self._link.backend.catalog()
+        catalog = self._link.backend.catalog.tables
         for schema in schemas:
             schema.validate()
             if replace(schema, global_key=()).with_references(()).has_rules and not schema.view:
@@ -253,7 +253,7 @@ class Mirror:
 
     def _next_column_id(self, table: TableSchema) -> int:
         """The ids of dropped columns are not used again."""
-        stored = self._link.backend.stored_catalog()
+        stored = self._link.backend.catalog.stored
         unused = (
             n for each, n in zip(stored.tables, stored.next_columns, strict=True) if each.id == table.id
         )
@@ -267,7 +267,7 @@ class Mirror:
 
     def replace_with_views(self, versions: Mapping[str, str], reason: str) -> None:
         """Replace tables with suspended views of these versions, which keep their grants and readers."""
-        catalog, views = self._link.backend.catalog(), []
+        catalog, views = self._link.backend.catalog.tables, []
         for table, version in versions.items():
             columns = tuple(replace(each, nullable=True) for each in table_of(catalog, table).columns)
             query = f"SELECT {', '.join(['NULL'] * len(columns))} WHERE false"
@@ -282,7 +282,7 @@ class Mirror:
         From the next `flush` on, statements cannot combine it with the tables that have moved on.
         """
         self._forget_table(table)
-        self.tables[table] = stored = table_of(self._link.backend.catalog(), table)
+        self.tables[table] = stored = table_of(self._link.backend.catalog.tables, table)
         if not stored.stalled_at:
             self._stalling.add(table)
 
@@ -307,7 +307,9 @@ class Mirror:
 
     def views_in_the_way(self, table: str, new: TableSchema | None) -> list[TableSchema]:
         """Return the views that prevent a table from being replaced, or dropped if `new` is None."""
-        return [x for x in broken_views(self._link.backend.catalog(), table, new) if not is_expendable(x)]
+        return [
+            x for x in broken_views(self._link.backend.catalog.tables, table, new) if not is_expendable(x)
+        ]
 
     def redefine(
         self, table: str, name: str, columns: Sequence[ColumnDef], collation: str, note: str
@@ -404,7 +406,7 @@ class Mirror:
         attempt = partial(self._commit, State(position, self.note))
         try:
             try:
-                attempt(self._link.backend.catalog())
+                attempt(self._link.backend.catalog.tables)
             except RefusedError as error:
                 if not is_contention(error):
                     raise

@@ -106,7 +106,7 @@ class StateRow:
 
     def verify(self) -> None:
         """Raise `SupersededError` unless the stamp is that of this instance."""
-        if _row_of(self._link, self.table(self._link.backend.catalog()))[1] != self._stamp:
+        if _row_of(self._link, self.table(self._link.backend.catalog.tables))[1] != self._stamp:
             raise SupersededError(f"another follower of {self._name!r} has taken over; stop one of them")
 
     def _write(self, table: TableSchema, stamp: int, state: State) -> Request:

@@ -100,7 +100,9 @@ class Writes:
         definitions, values = (tuple(y[x] for x in indices) for y in (self._schema.columns, columns))
         rows = TypedRows(len(columns[indices[0]]), definitions, values)  # type: ignore[arg-type]
         backend = self._link.backend
-        return load_requests(kind, self._schema, rows, (), backend.request_bytes_max, borders=backend.borders)
+        return load_requests(
+            kind, self._schema, rows, (), backend.request_bytes_max, borders=backend.config.borders
+        )
 
     def _supplied(self, rows: Sequence[RawRow]) -> dict[int, Column]:
         """Convert rows that all omit the same columns."""

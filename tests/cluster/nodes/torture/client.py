@@ -55,7 +55,7 @@ class Load:
         self._lock = threading.Lock()
         # The history names each operation by its client identity and message number.
         self._backend: LoopBackend = cluster.connect("first", reconnects=False)
-        schema = self._backend.refresh_catalog().result(LAST_S)[SCHEMA.name]
+        schema = self._backend.catalog.refresh().result(LAST_S)[SCHEMA.name]
         self._workload = Workload(schema)
         self._by_token: dict[int, Asked] = {}
 

@@ -130,7 +130,7 @@ class Site:
         )
         has_references = self._seed % 2 == 1
         for schema in (SCHEMA, as_reference(bulk.SCHEMA) if has_references else bulk.SCHEMA):
-            self.store.cluster.default.create_table(schema).result(PATIENCE_S)
+            self.store.cluster.default.ddl.create_table(schema).result(PATIENCE_S)
         bank.open_bank(self.store, "reference" if has_references else "hash")
         for number in range(1, CLIENTS + 1):
             command = [
@@ -239,7 +239,7 @@ class Site:
             ]
             for table in (SCHEMA.name, bulk.SCHEMA.name, bank.BANK, bank.RECEIPTS)
         )
-        catalog = self.cluster.default.refresh_catalog().result(PATIENCE_S)
+        catalog = self.cluster.default.catalog.refresh().result(PATIENCE_S)
         return Evidence(
             self.file.spec,
             Workload(catalog[SCHEMA.name]),

@@ -79,7 +79,7 @@ class Distributor:
         """Choose a schedule, after measuring the tables unless that was done recently or all are small."""
         own = {table: sizes[table] for table in bound.schemas}
         key = bound.shape.encode(), len(parameters), *(each.bit_length() for each in own.values())
-        n_partitions = max(sum(each < REFERENCE_POSITION for each in reader.backend.borders()), 1)
+        n_partitions = max(sum(each < REFERENCE_POSITION for each in reader.backend.config.borders()), 1)
         if (planner := self._planners.get(key)) is None or not planner.is_current:
             figures = Figures(own, widths={} if planner is None else dict(planner.figures.widths))
             if any(own[each] > SMALL_ROWS for each in bound.remote_tables(lack) | _described(bound)):
