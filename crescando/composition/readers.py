@@ -7,25 +7,25 @@ nanosecond.
 Benchmark for the thresholds: ``bench-dashboards``.
 """
 
+from __future__ import annotations
+
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
 from queue import Empty, SimpleQueue
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
 from crescando.client.memory.pool import RETRY_S
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import StoreThread, in_one_step, new_mutex
 from crescando.composition.runtime.scan_threads import run_within
 from crescando.engine.base import Partials, Rows
 from crescando.engine.parallel import SERIAL, Workers
-from crescando.engine.scan import executors
-from crescando.engine.scan.programs.batches import advance
-from crescando.engine.scan.programs.execution import Execution
 from crescando.roles.protocol.requests import (
     GroupBlock,
     GroupsPage,
@@ -37,6 +37,14 @@ from crescando.roles.protocol.requests import (
 )
 from crescando.roles.storage.scheduler.deferred import Slice
 from crescando.types import FULL_RING, Position
+
+if TYPE_CHECKING:
+    from crescando.engine.scan import executors
+    from crescando.engine.scan.programs import batches
+    from crescando.engine.scan.programs.execution import Execution
+else:
+    lazy_import(globals(), "crescando.engine.scan", "executors")
+    lazy_import(globals(), "crescando.engine.scan.programs", "batches")
 
 INLINE_WORK = 1_000_000
 """What a scan may use in the caller's thread, which can be a server's event loop."""
@@ -262,7 +270,9 @@ class Readers:
             return False
         try:
             self.foreground[scan] = None
-            advance(scan.executions, INLINE_WORK, SERIAL if self._waiting or self._running else self._workers)
+            batches.advance(
+                scan.executions, INLINE_WORK, SERIAL if self._waiting or self._running else self._workers
+            )
             return scan.settle()
         except Exception as error:  # noqa: BLE001  # The log's path can still answer.
             scan.decline()
@@ -408,9 +418,9 @@ class Readers:
                 each.decline()
         if executions := [x for each in batch for x in each.executions if not x.is_done]:
             if n_threads == 1:
-                advance(executions, budget)
+                batches.advance(executions, budget)
             else:
-                run_within(n_threads, partial(advance, executions, budget, self._workers))
+                run_within(n_threads, partial(batches.advance, executions, budget, self._workers))
         if ended := [each for each in batch if not each._is_done and each.settle()]:
             Pending.notify_all(ended)
         return [each for each in batch if each.executions]

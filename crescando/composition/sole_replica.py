@@ -12,21 +12,27 @@ Benchmarks for the thresholds: ``bench-oltp``, ``bench-dashboards`` and ``bench-
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from crescando.client.execution.direct import Reads
-from crescando.client.execution.local_rows import outcome_of
 from crescando.common.clock import perf_counter
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import new_mutex
 from crescando.composition.readers import DirectTotals, Readers, ReplicaScan, decline_all
 from crescando.compute.statement.shape import JoinShape, Shape
 from crescando.engine.base import Engine
-from crescando.engine.scan import executors
 from crescando.engine.scan.engine import ScanEngine
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import FULL_RING, Position, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.client.execution.local_rows import outcome_of
+    from crescando.engine.scan import executors
+else:
+    lazy_import(globals(), "crescando.client.execution.local_rows", "outcome_of")
+    lazy_import(globals(), "crescando.engine.scan", "executors")
 
 INLINE_S = 0.02
 """After a cycle that took longer, as on a slow disk, the next one runs in the scan thread."""

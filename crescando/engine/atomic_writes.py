@@ -6,16 +6,21 @@ tried, so that its storage process can learn or vote whether to execute it; see 
 """
 
 from collections.abc import Container, Iterable, Sequence
-from typing import NamedTuple, Protocol, TypeGuard
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeGuard
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.operations import Entry
 from crescando.compute.statement.shape import ATOMIC, Apply, Operation, Shape
 from crescando.engine.base import Results
-from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Remark
 from crescando.types import KeyRange
+
+if TYPE_CHECKING:
+    from crescando.engine import validate
+else:
+    lazy_import(globals(), "crescando.engine", "validate")
 
 CHECKING_OPERATOR = "domain_accepts"
 """Fails on a row if its second argument is false, and so carries CHECK constraints in an assignment."""
@@ -80,6 +85,6 @@ def checked_columns(shape: Shape) -> list[int]:
     match shape.assignments[0].term if shape.assignments else None:
         case Apply(op="case", args=(Apply(op=operator), *_)) if operator == CHECKING_OPERATOR:
             terms = [each.term for each in shape.assignments]
-            return sorted(set[int]().union(*map(columns_of, [*terms, *filter(None, [shape.where])])))
+            return sorted(set[int]().union(*map(validate.columns_of, [*terms, *filter(None, [shape.where])])))
         case _:
             return []

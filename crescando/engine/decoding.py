@@ -9,20 +9,25 @@ begin inside its payload, and the last value must end exactly where the payload 
 """
 
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.kernels.strings import gather_slices
 from crescando.compute.statement.shape import Column, JoinShape, Kind, Shape
-from crescando.engine.validate import parameters_of
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.engine.validate import parameters_of
+else:
+    lazy_import(globals(), "crescando.engine.validate", "parameters_of")
 
 U8 = NDArray[np.uint8]
 

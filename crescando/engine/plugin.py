@@ -4,14 +4,17 @@ An engine has a *capability* if it implements every method of that protocol. Usi
 `CapabilityError`, or fails the load step. The built-in engines are not wrapped.
 """
 
+from __future__ import annotations
+
 import weakref
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import groupby
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.load_steps import Commit, LoadStep, Stage, deletion_of
 from crescando.compute.statement.operations import Entry, is_join
 from crescando.compute.statement.relations import NO_JOINS
@@ -30,13 +33,19 @@ from crescando.engine.base import (
 )
 from crescando.engine.changes import Captured, ChangeCapture
 from crescando.engine.parallel import SERIAL, Workers
-from crescando.engine.staged_copies import StagedCopies, staged_in
-from crescando.engine.staged_pins import pin_copy, staged_schema
-from crescando.engine.validate import SCAN_ENGINE_ONLY
 from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin, select
 from crescando.schema import TableSchema
 from crescando.types import ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine import validate
+    from crescando.engine.staged_copies import StagedCopies, staged_in
+    from crescando.engine.staged_pins import pin_copy, staged_schema
+else:
+    lazy_import(globals(), "crescando.engine", "validate")
+    lazy_import(globals(), "crescando.engine.staged_copies", "StagedCopies", "staged_in")
+    lazy_import(globals(), "crescando.engine.staged_pins", "pin_copy", "staged_schema")
 
 _CAPABILITIES: dict[str, type] = {
     "migration": Migration,
@@ -178,7 +187,8 @@ class _EngineAdapter(_PluginProxy):
         if self.deletion_refusal and any(map(_has_deletion, entries)):
             raise PluginError(self.deletion_refusal)  # Likewise; the engine would keep the replaced rows.
         if any(isinstance(x, Operation) and type(x.shape) in (CopyShape, MergeShape) for x in entries):
-            raise PluginError(SCAN_ENGINE_ONLY)  # The engine would take it for an update, and lose the rows.
+            # The engine would take it for an update, and lose the rows.
+            raise PluginError(validate.SCAN_ENGINE_ONLY)
         if self._copies is not None:
             self._copies.note(entries)
         if "bulk load" in self._capabilities:

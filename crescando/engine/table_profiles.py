@@ -3,12 +3,12 @@
 import math
 from collections.abc import Sequence
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import guard
-from crescando.compute.expressions.constants import Constants, as_value
 from crescando.compute.expressions.evaluate import evaluate
 from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import Evaluator
@@ -18,6 +18,11 @@ from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine import preparing
 from crescando.engine.preparing import LongTable
 from crescando.errors import CrescandoError, QueryMemoryError
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.constants import Constants, as_value
+else:
+    lazy_import(globals(), "crescando.compute.expressions.constants", "Constants", "as_value")
 
 
 class TableProfile:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import crescando
-from crescando.engine.scan.executors import LONG_ROWS
+from crescando.engine.scan.engine import LONG_ROWS
 from crescando.engine.scan.programs import batches
 from crescando.engine.scan.task import ScanTask
 from tests.compute.compiled import using

@@ -13,22 +13,22 @@ Wide decimals are summed in base 10**9 instead, in units of ``10**-wide_sums.POI
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.catalog.datatypes.vardecimal import UNROUNDED, VARDECIMAL, scale_of, unpack
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns import limbs as decimal_limbs
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.scaled import UNITS_MAX
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.columns.string_heap import StringArray, shrink_offsets
-from crescando.compute.expressions import wide, wide_sums
+from crescando.compute.expressions import wide_sums
 from crescando.compute.expressions.arithmetic import magnitude
-from crescando.compute.expressions.decimals import format_decimal
 from crescando.compute.expressions.distinct import (
     equality_keys,
     extreme_rows,
@@ -36,8 +36,6 @@ from crescando.compute.expressions.distinct import (
     repeated_numbers,
     stable_order,
 )
-from crescando.compute.expressions.float_sums import nearest_floats
-from crescando.compute.expressions.percentiles import percentiles
 from crescando.compute.expressions.string_order import extreme_strings, is_coded, shrunk
 from crescando.compute.expressions.unpacked import (
     BRIEF_ROWS_MAX,
@@ -62,6 +60,17 @@ from crescando.compute.statement.functions import AGGREGATES, DISTINCT_SUMS, SUM
 from crescando.compute.statement.shape import Aggregate, Column
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import wide
+    from crescando.compute.expressions.decimals import format_decimal
+    from crescando.compute.expressions.float_sums import nearest_floats
+    from crescando.compute.expressions.percentiles import percentiles
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "wide")
+    lazy_import(globals(), "crescando.compute.expressions.decimals", "format_decimal")
+    lazy_import(globals(), "crescando.compute.expressions.float_sums", "nearest_floats")
+    lazy_import(globals(), "crescando.compute.expressions.percentiles", "percentiles")
 
 Limbs = NDArray[np.uint8]
 

@@ -16,16 +16,21 @@ import os
 import sys
 import threading
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
-from crescando.common.children import python_command
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.common.threads import Mutex
 from crescando.compute import kernels
 from crescando.compute.warming import cache, compiler, linked
 from crescando.compute.warming.cache import folder
 from crescando.compute.warming.sources import compiled_modules
+
+if TYPE_CHECKING:
+    from crescando.common.children import python_command
+else:
+    lazy_import(globals(), "crescando.common.children", "python_command")
 
 __all__ = ["VARIABLE", "compiling", "folder", "load", "main", "warm_kernels"]
 

@@ -4,10 +4,17 @@ import importlib
 import os
 from pathlib import Path
 from types import ModuleType
+from typing import TYPE_CHECKING
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
-from crescando.compute.warming import cache, linked, toolchain
+from crescando.compute.warming import cache, linked
 from crescando.compute.warming.sources import compiled_modules
+
+if TYPE_CHECKING:
+    from crescando.compute.warming import toolchain
+else:
+    lazy_import(globals(), "crescando.compute.warming", "toolchain")
 
 
 def import_module(directory: Path, name: str) -> ModuleType:

@@ -22,7 +22,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from itertools import chain
 from math import inf
 from operator import attrgetter, itemgetter
@@ -31,12 +31,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.common.segment_format import Layout
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
-from crescando.compute.columns.buffers import IncomingBuffer
-from crescando.compute.columns.dictionary import Dictionary
-from crescando.compute.columns.sort_keys import Mask
-from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.functions.cache import RESULTS
 from crescando.compute.statement.load_steps import Begin, Commit, LoadStep, Stage, deletion_of
@@ -79,59 +75,86 @@ from crescando.engine.base import (
     TransferChunk,
 )
 from crescando.engine.changes import Captured
-from crescando.engine.digest import digest_columns
-from crescando.engine.join_plan import JoinPlan
 from crescando.engine.memory import UNRESERVED_BYTES, Pool, Reservation
 from crescando.engine.parallel import SERIAL, Workers
-from crescando.engine.plan import ShapePlan
-from crescando.engine.position_samples import PositionSample
 from crescando.engine.preparing import LARGE_ROWS, LongTable
-from crescando.engine.scan import executors
 from crescando.engine.scan.branches.survey import Survey
-from crescando.engine.scan.bulk.staging import ScanLoads
-from crescando.engine.scan.cycle_guard import ReadsCancelled
-from crescando.engine.scan.executors import LONG_ROWS, Chooser
-from crescando.engine.scan.fast_paths.by_key import KeyExecutor
-from crescando.engine.scan.fast_paths.key_statements import KeyStatement
 from crescando.engine.scan.generations import CycleRun, Generations, PendingScan
 from crescando.engine.scan.joins.reads import (
     JoinReads,
     read_stamp,
     refusal_kind,
 )
-from crescando.engine.scan.match.explain import explain
-from crescando.engine.scan.match.group import ShapeGroup
-from crescando.engine.scan.match.sampling import SampledTable, TableSample
-from crescando.engine.scan.pins import PagedScanPin, ScanPin, ScanVersion
-from crescando.engine.scan.program_reads import LONG_WORK, ProgramBatch
 from crescando.engine.scan.programs.binding import Resources, RowSink
 from crescando.engine.scan.programs.buffers import Buffers
-from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
-from crescando.engine.scan.programs.prepared import PreparedShape
-from crescando.engine.scan.programs.states import TableState, TableStates
-from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
-from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.shapes import Shapes
-from crescando.engine.scan.write.capture import ChangeRecorder
-from crescando.engine.scan.write.splitting import LargeWritesFound, split
-from crescando.engine.storage.snapshot import TableSnapshot
-from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
-from crescando.engine.storage.table import GC_CHANGES_MIN, ScanTable
-from crescando.engine.storage.vacuum import trim_strings, vacuum_steps
 from crescando.engine.table_versions import TableVersions
-from crescando.engine.validate import StaleShape, validate_fork, validate_parameters
 from crescando.engine.write_results import Count, Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, NO_POSITION, KeyRange, Scope
 
 if TYPE_CHECKING:
+    from crescando.common.segment_format import Layout
+    from crescando.compute.columns.buffers import IncomingBuffer
+    from crescando.compute.columns.dictionary import Dictionary
+    from crescando.compute.columns.sort_keys import Mask
+    from crescando.compute.expressions.constants import Constants
+    from crescando.engine import validate
+    from crescando.engine.digest import digest_columns
+    from crescando.engine.join_plan import JoinPlan
+    from crescando.engine.plan import ShapePlan
+    from crescando.engine.position_samples import PositionSample
+    from crescando.engine.scan import cycle_guard, executors, program_reads
     from crescando.engine.scan.branches.registry import ScanBranches
     from crescando.engine.scan.branches.writes import WriteBranch
     from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot
+    from crescando.engine.scan.bulk.staging import ScanLoads
     from crescando.engine.scan.cycle import Cycle
+    from crescando.engine.scan.fast_paths import key_statements
+    from crescando.engine.scan.fast_paths.by_key import KeyExecutor
+    from crescando.engine.scan.match.explain import explain
+    from crescando.engine.scan.match.group import ShapeGroup
+    from crescando.engine.scan.match.sampling import SampledTable, TableSample
+    from crescando.engine.scan.pins import PagedScanPin, ScanPin, ScanVersion
+    from crescando.engine.scan.program_reads import ProgramBatch
+    from crescando.engine.scan.programs.execution import Execution
+    from crescando.engine.scan.programs.prepared import PreparedShape
+    from crescando.engine.scan.programs.states import TableState, TableStates
+    from crescando.engine.scan.reading_cycles import ReadingCycles, count_cycle
+    from crescando.engine.scan.results import ResultBuilder
+    from crescando.engine.scan.write import splitting
+    from crescando.engine.scan.write.capture import ChangeRecorder
+    from crescando.engine.storage.snapshot import TableSnapshot
+    from crescando.engine.storage.stored_tables import ScanStoredImage, restore_table
+    from crescando.engine.storage.table import ScanTable
+    from crescando.engine.storage.vacuum import trim_strings, vacuum_steps
+else:
+    lazy_import(globals(), "crescando.compute.expressions.constants", "Constants")
+    lazy_import(globals(), "crescando.engine", "validate")
+    lazy_import(globals(), "crescando.engine.digest", "digest_columns")
+    lazy_import(globals(), "crescando.engine.join_plan", "JoinPlan")
+    lazy_import(globals(), "crescando.engine.plan", "ShapePlan")
+    lazy_import(globals(), "crescando.engine.scan", "cycle_guard", "executors", "program_reads")
+    lazy_import(globals(), "crescando.engine.scan.bulk.staging", "ScanLoads")
+    lazy_import(globals(), "crescando.engine.scan.fast_paths", "key_statements")
+    lazy_import(globals(), "crescando.engine.scan.fast_paths.by_key", "KeyExecutor")
+    lazy_import(globals(), "crescando.engine.scan.match.explain", "explain")
+    lazy_import(globals(), "crescando.engine.scan.match.group", "ShapeGroup")
+    lazy_import(globals(), "crescando.engine.scan.match.sampling", "SampledTable", "TableSample")
+    lazy_import(globals(), "crescando.engine.scan.pins", "PagedScanPin", "ScanPin", "ScanVersion")
+    lazy_import(globals(), "crescando.engine.scan.reading_cycles", "ReadingCycles", "count_cycle")
+    lazy_import(globals(), "crescando.engine.scan.results", "ResultBuilder")
+    lazy_import(globals(), "crescando.engine.scan.write", "splitting")
+    lazy_import(globals(), "crescando.engine.scan.write.capture", "ChangeRecorder")
+    lazy_import(globals(), "crescando.engine.storage.stored_tables", "ScanStoredImage", "restore_table")
+    lazy_import(globals(), "crescando.engine.storage.table", "ScanTable")
+    lazy_import(globals(), "crescando.engine.storage.vacuum", "trim_strings", "vacuum_steps")
+
+LONG_ROWS = 1 << 19
+"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
 
 READ_BYTES_MAX = 4 << 30
 """The memory that outdated snapshots can retain, and that one program can hold if there is no pool."""
@@ -213,22 +236,21 @@ class ScanEngine:
         self._ranges: tuple[KeyRange, ...] = ()
         self._tables: dict[int, ScanTable] = {}
         self._shapes = Shapes()
-        self._chooser = Chooser(self._tables, self._shapes, long_rows)
+        self._long_rows = long_rows
         self._evaluator = Evaluator()
-        self._key_executor = KeyExecutor(self._shapes)
         self._joins = JoinReads()
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
         self._range_snapshots: tuple[weakref.ref[ScanRangeSnapshot | ScanStoredImage], ...] = ()
         self._paged_versions: tuple[weakref.ref[ScanVersion], ...] = ()
-        self._versions = TableVersions[ScanVersion]()
+        self._versions: TableVersions[ScanVersion] = TableVersions()
         self._to_compact: set[int] = set()
         self.untidy: set[int] = set()
         """See `TidyingEngine`."""
         self._captured: frozenset[int] = frozenset()
         self._changes: list[Captured] = []
-        self._loads = ScanLoads(self._tables)
+        self._used_loads: ScanLoads | None = None
         self._samples: dict[int, TableSample] = {}
         """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables)
@@ -243,6 +265,21 @@ class ScanEngine:
             READ_BYTES_MAX,
         )
         self._programs = Launcher(self._tables, resources, self._counters)
+
+    @cached_property
+    def _chooser(self) -> executors.Chooser:
+        return executors.Chooser(self._tables, self._shapes, self._long_rows)
+
+    @cached_property
+    def _key_executor(self) -> KeyExecutor:
+        return KeyExecutor(self._shapes)
+
+    @property
+    def _loads(self) -> ScanLoads:
+        if self._used_loads is None:
+            self._used_loads = ScanLoads(self._tables)
+            self._used_loads.set_ranges(self._ranges)
+        return self._used_loads
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
@@ -334,7 +371,8 @@ class ScanEngine:
         self._ranges = checked_ranges(ranges)
         for table in self._tables.values():
             table.set_ranges(self._ranges, lazily=lazily)
-        self._loads.set_ranges(self._ranges)
+        if self._used_loads is not None:
+            self._used_loads.set_ranges(self._ranges)
         self._to_compact.update(self._tables)
 
     def use_branches(self) -> ScanBranches:
@@ -494,7 +532,7 @@ class ScanEngine:
         reader = ScanEngine(self._block_rows, self._workers)
         reader._shapes, reader._joins, reader._counters = self._shapes, self._joins, self._counters
         reader._evaluator, reader._key_executor = self._evaluator, self._key_executor
-        reader._chooser = Chooser(reader._tables, self._shapes, self._chooser.long_rows)
+        reader._chooser = executors.Chooser(reader._tables, self._shapes, self._chooser.long_rows)
         reader._programs = Launcher(reader._tables, self._programs.resources, self._counters)
         reader._generations.pool = self._generations.pool
         return reader
@@ -526,7 +564,7 @@ class ScanEngine:
     def _settle_reads(self, table: int | None = None) -> None:
         """Assign every deferred read its state, and drop the programs of a table or of all."""
         for each in self._generations.pending:
-            if isinstance(each, ProgramBatch):
+            if isinstance(each, program_reads.ProgramBatch):
                 each.anchor()
         self._generations.close_all()
         if table is not None and self._shapes.forget_programs_of(table):
@@ -623,7 +661,7 @@ class ScanEngine:
         """
         table = self._tables.get(shape.table)
         statement = None if table is None else self._shapes.key_statement(shape, table)
-        if table is None or type(statement) is not KeyStatement or not statement.is_read:
+        if table is None or type(statement) is not key_statements.KeyStatement or not statement.is_read:
             return None
         rows = statement.read(table, parameters)
         self._counters["operations"] += rows is not None
@@ -694,7 +732,7 @@ class ScanEngine:
         results: list[Results] = []
         plain, written, is_any_change = list[Entry](), set[int](), False
         builder = ResultBuilder(map(_SENDER, reads))
-        batch = None if defers else ProgramBatch(self._workers, self._run_cycles, bool)
+        batch = None if defers else program_reads.ProgramBatch(self._workers, self._run_cycles, bool)
         for entry in operations:
             if not isinstance(entry, (Operation, Operations)):
                 plain.append(entry)
@@ -718,13 +756,13 @@ class ScanEngine:
 
     def _waiting_batch(self, prepared: PreparedShape) -> ProgramBatch:
         """Return the deferred batch that accepts a read."""
-        shape = prepared if prepared.sharing is not None and prepared.work > LONG_WORK else None
+        shape = prepared if prepared.sharing is not None and prepared.work > program_reads.LONG_WORK else None
         for each in self._generations.pending:
-            if not isinstance(each, ProgramBatch) or each.is_started:
+            if not isinstance(each, program_reads.ProgramBatch) or each.is_started:
                 continue
             if each.shape is shape and each.n_reads < BATCH_READS_MAX:
                 return each
-        batch = ProgramBatch(self._workers, self._run_cycles, self._generations.remove, shape)
+        batch = program_reads.ProgramBatch(self._workers, self._run_cycles, self._generations.remove, shape)
         self._generations.pending.append(batch)
         return batch
 
@@ -748,7 +786,7 @@ class ScanEngine:
                     return
                 assert isinstance(known.plan, JoinPlan)
                 copies, tables = self._joins.admit(known.plan, read, self._ranges), shape.tables
-            except (StaleShape, StatementError, JoinRefusedError) as error:
+            except (validate.StaleShape, StatementError, JoinRefusedError) as error:
                 builder.fail_all(by_shape([read])[0][1], refusal_kind(error), str(error))
                 return
             floats = (
@@ -775,7 +813,7 @@ class ScanEngine:
             raise StatementError("a join that keeps the first rows of partitions cannot be read in pages")
         try:
             copies = self._joins.admit(plan, read, self._ranges)
-        except (StaleShape, JoinRefusedError) as error:
+        except (validate.StaleShape, JoinRefusedError) as error:
             raise StatementError(str(error)) from None
         return self._programs.begin(known.prepare(self._tables, copies), read, copies, sink)
 
@@ -999,7 +1037,7 @@ class ScanEngine:
         if not {shape.table, shape.source} <= self._tables.keys():
             raise StatementError("a fork needs two tables")
         table, source = self._tables[shape.table], self._tables[shape.source]
-        validate_fork(shape, table.schema, source.schema)
+        validate.validate_fork(shape, table.schema, source.schema)
         if shape.table in self._captured:
             self._changes += fork_changes(table, source, write.position, write.step)
         self.use_branches().close_table(shape.table)
@@ -1059,7 +1097,7 @@ class ScanEngine:
         self._before_executing(writes)
         try:
             return self._try(writes, uncertain, stops_at_large=writes[0].position < writes[-1].position)
-        except LargeWritesFound as found:
+        except splitting.LargeWritesFound as found:
             return self.try_writes(without_large(writes, found.indices.item(0)), uncertain)
 
     def _try(self, writes: Sequence[Operation], uncertain: Container[int], *, stops_at_large: bool) -> Trial:
@@ -1081,7 +1119,7 @@ class ScanEngine:
                     tally, n_certain = cycle.try_writes(is_uncertain)
                     if n_certain < len(writes):
                         upto = min(upto, writes[n_certain].position - 1)
-                except LargeWritesFound:
+                except splitting.LargeWritesFound:
                     if stops_at_large:
                         raise
                     tally = try_large_write(table, groups[0], n_operations, evaluator, sample)
@@ -1150,8 +1188,8 @@ class ScanEngine:
         if isinstance(plan, Exception):
             return Explained(fault=str(plan))
         try:
-            validate_parameters(shape, table.schema, parameters)
-        except (StaleShape, StatementError) as fault:
+            validate.validate_parameters(shape, table.schema, parameters)
+        except (validate.StaleShape, StatementError) as fault:
             return Explained(fault=str(fault))
         with np.errstate(all="ignore"):
             found = explain(table, plan, parameters, self._evaluator, self._block_rows)
@@ -1217,7 +1255,7 @@ class ScanEngine:
         return {
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),
-            "loads": self._loads.n_open,
+            "loads": 0 if self._used_loads is None else self._used_loads.n_open,
             "bytes": sum(x.n_bytes - (x.borrowed_bytes if x.relatives else 0) for x in tables)
             + self._retained_bytes(snapshots)
             + (self.branches.n_bytes if self.branches else 0)
@@ -1255,7 +1293,9 @@ class ScanEngine:
     def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception:
         """Return the plan of a statement on one table, or the error that rejects it."""
         plan = self._shapes.find(shape, {shape.table: table}).plan
-        return StatementError("a join cannot be read in parts") if isinstance(plan, JoinPlan) else plan
+        if isinstance(plan, ShapePlan):
+            return plan
+        return plan if isinstance(plan, Exception) else StatementError("a join cannot be read in parts")
 
     def _execute_on(
         self,
@@ -1283,7 +1323,7 @@ class ScanEngine:
         parts = [(groups, False)]  # The next is the last.
         prepared = self.branches.find(groups) if table.n_branches and self.branches else {}
         if prepared:
-            parts = [*reversed(split(groups, np.array(sorted(prepared))))]
+            parts = [*reversed(splitting.split(groups, np.array(sorted(prepared))))]
         # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings.
         with np.errstate(all="ignore"):
             while parts:
@@ -1296,8 +1336,8 @@ class ScanEngine:
                 else:
                     try:
                         cycle = self._scanned(table, groups, n_operations, cancelled)
-                    except LargeWritesFound as found:
-                        parts += reversed(split(groups, found.indices))
+                    except splitting.LargeWritesFound as found:
+                        parts += reversed(splitting.split(groups, found.indices))
                         continue
                     if cycle is None:
                         self._read_apart(table, groups, n_operations, builder, cancelled)
@@ -1309,10 +1349,7 @@ class ScanEngine:
                     n_dirty = cycle.n_dirty
                 sample.note_changed(n_dirty)
                 if any(group.plan.shape.may_grow or group.plan.shape.kind is Kind.DELETE for group in groups):
-                    # Even a write that changes no row may have added strings.
-                    table.n_changed += n_dirty + 1
-                    if n_dirty > GC_CHANGES_MIN:
-                        table.request_upkeep()
+                    table.count_orphaning_write(n_dirty)
                 self._counters["dirty_rows"] += n_dirty
         if recorder is not None:
             self._changes += recorder.captured()
@@ -1365,7 +1402,7 @@ class ScanEngine:
             cycle.scan(self._block_rows, self._workers, cancelled)
             if n_reading and (n_bytes := cycle.held_bytes) > UNRESERVED_BYTES:
                 cycle.reservation.grow(n_bytes, may_wait=False)
-        except MemoryError, QueryMemoryError, ReadsCancelled:
+        except MemoryError, QueryMemoryError, cycle_guard.ReadsCancelled:
             if not n_reading:
                 raise
             return None
@@ -1400,7 +1437,7 @@ class ScanEngine:
         for shape, members in batches:
             plan = self._plan(shape, table)
             if isinstance(plan, Exception):
-                kind = "schema" if isinstance(plan, StaleShape) else "invalid"
+                kind = "schema" if isinstance(plan, validate.StaleShape) else "invalid"
                 builder.fail_all(members, kind, str(plan))
                 continue
             by_plan.setdefault(id(plan), (plan, []))[1].append(members)
@@ -1453,10 +1490,10 @@ def _validate_each(
     is_valid = np.ones(len(members), np.bool_)
     for local, parameters in enumerate(members.rows()):
         try:
-            validate_parameters(plan.shape, table.schema, parameters)
-        except (StaleShape, StatementError) as fault:
+            validate.validate_parameters(plan.shape, table.schema, parameters)
+        except (validate.StaleShape, StatementError) as fault:
             is_valid[local] = False
-            kind = "schema" if isinstance(fault, StaleShape) else "invalid"
+            kind = "schema" if isinstance(fault, validate.StaleShape) else "invalid"
             builder.fail(members, local, kind, str(fault))
     return is_valid
 

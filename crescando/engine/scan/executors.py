@@ -40,9 +40,6 @@ ROWS_PER_LOOKUP, ROWS_PER_LOGGED_READ = 1 << 13, 1 << 20
 SCANS_PER_INDEX = 16
 """Building a table's key index costs about this many scans, so a list of keys first scans as often."""
 
-LONG_ROWS = 1 << 19
-"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
-
 SLOW_DICTIONARY_BYTES = 2 << 20
 """A function of a string column is slow if the dictionary is this large, or the strings can be long."""
 

@@ -16,21 +16,30 @@ Invariants:
 Benchmark for the threshold: ``bench-shared``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.operations import DataEntry, Operations, by_shape, last_position
 from crescando.compute.statement.row_errors import SCAN_FAULT
 from crescando.compute.statement.shape import Column, Kind, Operation, Row
 from crescando.engine.base import Cancelled, DeferredScan, Lane, Results
 from crescando.engine.memory import UNLIMITED, Pool, Reservation
-from crescando.engine.scan.match.sampling import SampledTable, Statistics, TableSample
-from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.storage.snapshot import TableSnapshot
-from crescando.engine.storage.table import ScanTable
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.match.sampling import SampledTable, Statistics, TableSample
+    from crescando.engine.scan.results import ResultBuilder
+    from crescando.engine.storage.snapshot import TableSnapshot
+    from crescando.engine.storage.table import ScanTable
+else:
+    lazy_import(globals(), "crescando.engine.scan.match.sampling", "SampledTable", "TableSample")
+    lazy_import(globals(), "crescando.engine.scan.results", "ResultBuilder")
+    lazy_import(globals(), "crescando.engine.storage.snapshot", "TableSnapshot")
 
 READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
@@ -54,7 +63,7 @@ class CycleRun(NamedTuple):
     """Returns the CPU time that a generation has had."""
 
 
-Runner = Callable[[CycleRun, ResultBuilder], Iterator[bool]]
+type Runner = Callable[[CycleRun, ResultBuilder], Iterator[bool]]
 """Yields wherever it can be suspended; True if the results so far must be delivered before the next step."""
 
 

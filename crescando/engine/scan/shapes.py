@@ -1,32 +1,48 @@
 """The one cache of an engine's plans: an entry per shape, with what each executor has prepared for it."""
 
+from __future__ import annotations
+
 from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from crescando.compute.expressions import string_cost
-from crescando.compute.statement.partition import carries_positions
-from crescando.compute.statement.row_keys import with_row_key
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.shape import Apply, JoinShape, Kind, Shape, Term
-from crescando.engine.join_plan import JoinPlan
-from crescando.engine.plan import ShapePlan, make_plan
-from crescando.engine.scan.fast_paths.key_statements import KeyStatement
-from crescando.engine.scan.fast_paths.row_inserts import RowInsert
-from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.reuse.kept import KeptResults
-from crescando.engine.scan.programs.states import TableStates
-from crescando.engine.storage.table import ScanTable
-from crescando.engine.validate import StaleShape, columns_of, terms_of
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import string_cost
+    from crescando.compute.statement.partition import carries_positions
+    from crescando.compute.statement.row_keys import with_row_key
+    from crescando.engine import validate
+    from crescando.engine.join_plan import JoinPlan
+    from crescando.engine.plan import ShapePlan, make_plan
+    from crescando.engine.scan.fast_paths.key_statements import KeyStatement
+    from crescando.engine.scan.fast_paths.row_inserts import RowInsert
+    from crescando.engine.scan.programs.prepared import PreparedShape
+    from crescando.engine.scan.programs.states import TableStates
+    from crescando.engine.storage.table import ScanTable
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "string_cost")
+    lazy_import(globals(), "crescando.compute.statement.partition", "carries_positions")
+    lazy_import(globals(), "crescando.compute.statement.row_keys", "with_row_key")
+    lazy_import(globals(), "crescando.engine", "validate")
+    lazy_import(globals(), "crescando.engine.join_plan", "JoinPlan")
+    lazy_import(globals(), "crescando.engine.plan", "ShapePlan", "make_plan")
+    lazy_import(globals(), "crescando.engine.scan.fast_paths.key_statements", "KeyStatement")
+    lazy_import(globals(), "crescando.engine.scan.fast_paths.row_inserts", "RowInsert")
+    lazy_import(globals(), "crescando.engine.scan.programs.prepared", "PreparedShape")
 
 SHAPES_MAX = 2_048
 """A limit on memory: beyond so many shapes, the oldest is evicted."""
 
-Tables = Mapping[int, ScanTable]
+type Tables = Mapping[int, ScanTable]
 
 Versions = tuple[tuple[int, int | None], ...]
 """The id and the schema version of each table of a shape; None for a table that does not exist."""
@@ -61,12 +77,12 @@ class KnownShape:
     @cached_property
     def computed_columns(self) -> set[int]:
         """The columns that a read of one table passes to functions or operators."""
-        return {column for each in self._computed_terms() for column in columns_of(each)}
+        return {column for each in self._computed_terms() for column in validate.columns_of(each)}
 
     def _computed_terms(self) -> list[Term]:
         plan = self.plan
         assert isinstance(plan, ShapePlan)
-        outputs = [each for each in terms_of(plan.shape) if each is not plan.shape.where]
+        outputs = [each for each in validate.terms_of(plan.shape) if each is not plan.shape.where]
         return [each for each in (*plan.residual, *outputs) if isinstance(each, Apply)]
 
 
@@ -158,11 +174,11 @@ def _planned(shape: Shape, schemas: Mapping[int, TableSchema]) -> ShapePlan | Jo
         if isinstance(shape, JoinShape):
             for table, version in shape.assumed:
                 if table not in schemas or schemas[table].version != version:
-                    raise StaleShape(f"table {table} has been altered or dropped")
+                    raise validate.StaleShape(f"table {table} has been altered or dropped")
             return JoinPlan(shape, schemas)
         schema = schemas[shape.table]
         return make_plan(shape, with_row_key(schema) if shape.kind is Kind.READ else schema)
-    except (StaleShape, StatementError) as fault:
+    except (validate.StaleShape, StatementError) as fault:
         return fault.with_traceback(None)  # Its frames would retain the batch.
 
 

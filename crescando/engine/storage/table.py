@@ -357,6 +357,12 @@ class ScanTable(SegmentSet):
             if self.upkeep.has_work:
                 self.untidy.add(self.schema.id)
 
+    def count_orphaning_write(self, n_rows: int) -> None:
+        """Count a write that may have left strings unused, even if it has changed no row."""
+        self.n_changed += n_rows + 1
+        if n_rows > GC_CHANGES_MIN:
+            self.request_upkeep()
+
     def request_upkeep(self) -> None:
         """Have maintenance attend to the table if it needs that, even if no operation follows."""
         self._note_changes()

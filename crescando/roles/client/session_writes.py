@@ -13,19 +13,24 @@ Invariants:
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from crescando.common.lazy import lazy_import
 from crescando.common.scopes import common
 from crescando.compute.statement.relations import Relation, Stored, split_id
 from crescando.compute.statement.shape import JoinShape, Kind, Shape
-from crescando.engine.join_plan import columns_in
 from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
 from crescando.roles.protocol.requests import Request
 from crescando.routing import control
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.join_plan import columns_in
+else:
+    lazy_import(globals(), "crescando.engine.join_plan", "columns_in")
 
 KEYS_MAX, INTERVALS_MAX = 1 << 16, 256
 """Limits on the single keys and the wider ranges recorded for one effect. More count as the whole table."""

@@ -20,10 +20,11 @@ from collections import deque
 from collections.abc import Sequence
 from itertools import starmap
 from operator import gt
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.common.scopes import common, covers, merged, overlaps
 from crescando.compute.statement.shape import (
     ATOMIC,
@@ -37,7 +38,6 @@ from crescando.compute.statement.shape import (
     reads_other_table,
 )
 from crescando.engine.base import Failed, Results
-from crescando.engine.validate import validate_fork, validate_merge
 from crescando.engine.write_results import Count, Written
 from crescando.errors import LOCKED, SEALED, StatementError
 from crescando.process import earliest
@@ -56,6 +56,11 @@ from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 from crescando.routing.store import StoreConfig
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.validate import validate_fork, validate_merge
+else:
+    lazy_import(globals(), "crescando.engine.validate", "validate_fork", "validate_merge")
 
 UNCHECKED = (
     "another client has committed a lock on the transaction's rows, or its reads could not be validated in "

@@ -16,11 +16,12 @@ Invariants:
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from crescando.catalog.differences import changes
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.engine.base import Explained, Failed, FormerRows, Results
 from crescando.process import Output, Usage, earliest
@@ -75,7 +76,6 @@ from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
 from crescando.roles.storage.maintenance import MaintenancePacer, MaintenanceWork, SizeJob
 from crescando.roles.storage.persistence import POLL_S, Journal, LogConfig, Persistence
-from crescando.roles.storage.publication import published_writes
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.samples import SAMPLES_MAX, SampleJob
 from crescando.roles.storage.scheduler.admission import Admitted
@@ -107,6 +107,11 @@ from crescando.routing.store import StoreConfig
 from crescando.routing.tables import TableConfig
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.roles.storage.publication import published_writes
+else:
+    lazy_import(globals(), "crescando.roles.storage.publication", "published_writes")
 
 LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 """The limits of a light cycle, which may run in the event loop; the time is far below a heartbeat interval.

@@ -1,21 +1,28 @@
 """A storage process's part in a comparison of replicas (`routing.comparison`)."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from msgspec import structs
 
+from crescando.common.lazy import lazy_import
 from crescando.engine.base import CapabilityError, EncodedImage, Engine, Image, is_segment_engine
-from crescando.engine.row_hashes import U64, hash_columns
 from crescando.levels import LEVEL, level_of
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.routing.comparison import Comparison, Difference
 from crescando.routing.control import RangeDigest, ReportDigests
 from crescando.routing.store import StoreConfig
 from crescando.types import KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.engine.row_hashes import U64, hash_columns
+else:
+    lazy_import(globals(), "crescando.engine.row_hashes", "hash_columns")
 
 
 class DigestJob:

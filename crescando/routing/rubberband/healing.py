@@ -17,8 +17,9 @@ Invariants:
 
 from collections.abc import Hashable, Iterator, Mapping
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from crescando.common.lazy import lazy_import
 from crescando.errors import PluginError, SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
@@ -27,9 +28,13 @@ from crescando.routing.rubberband.changes import begin_change
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Replace, ShareReferences, Transformation
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.planner import make_plan, spread_copies
 from crescando.routing.rubberband.zones import describe
 from crescando.types import KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.routing.rubberband.planner import make_plan, spread_copies
+else:
+    lazy_import(globals(), "crescando.routing.rubberband.planner", "make_plan", "spread_copies")
 
 STEPS_MAX = 2_000
 """Search steps after which the best transfer plan so far is taken. Few: planning blocks the supervisor."""

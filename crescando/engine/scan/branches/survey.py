@@ -4,19 +4,26 @@ A description has a sample only after a small write has needed an estimate, and 
 Loads and writes by key therefore cause none to be sent.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.expressions.values import to_column
 from crescando.engine import preparing
 from crescando.engine.preparing import LongTable, RowSample, SampledColumn
-from crescando.engine.scan.branches.sample import ScatteredSample
-from crescando.engine.storage.table import ScanTable
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.branches.sample import ScatteredSample
+    from crescando.engine.storage.table import ScanTable
+else:
+    lazy_import(globals(), "crescando.engine.scan.branches.sample", "ScatteredSample")
 
 RESIZED_SHARE = 1 / 4
 """A table is described again once it has grown or shrunk by this share."""

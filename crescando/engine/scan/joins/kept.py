@@ -23,17 +23,20 @@ from weakref import ref
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.expressions.values import both_valid
 from crescando.compute.kernels.program_format import ROW_BITS
 from crescando.engine.scan.joins.translations import Translations
-from crescando.engine.scan.match.extents import ZoneMap
-from crescando.engine.storage import zones
-from crescando.engine.storage.segment import Segment
 from crescando.types import RING_MAX
 
 if TYPE_CHECKING:
     from crescando.engine.scan.joins.entries import Entries
+    from crescando.engine.scan.match.extents import ZoneMap
+    from crescando.engine.storage import zones
+    from crescando.engine.storage.segment import Segment
+else:
+    lazy_import(globals(), "crescando.engine.storage", "zones")
 
 SPAN_PER_ROW, SPAN_MIN = 8, 1 << 17
 """A key addresses its entry directly if its range is at most the first per row, plus the second."""

@@ -1,29 +1,41 @@
 """Everything that differs between two executions of one program."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from numpy.typing import NDArray
 
-from crescando.compute.expressions import string_cost
-from crescando.compute.expressions.constants import Constants
-from crescando.compute.expressions.evaluate import evaluate
-from crescando.compute.expressions.frame import RowFrame
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.fused import Evaluator
-from crescando.compute.expressions.values import Value
-from crescando.compute.scalar.terms import Prepared, prepare_term
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.row_errors import JOIN_TOO_LARGE
 from crescando.compute.statement.shape import Parameter, Term
 from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
-from crescando.engine.plan import calls_in
 from crescando.engine.scan.joins.kept import KeptIndexes
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, OverLimitError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
-from crescando.engine.scan.programs.states import TableStates
 from crescando.types import FULL_RING, Scope
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import string_cost
+    from crescando.compute.expressions.constants import Constants
+    from crescando.compute.expressions.evaluate import evaluate
+    from crescando.compute.expressions.frame import RowFrame
+    from crescando.compute.expressions.values import Value
+    from crescando.compute.scalar.terms import Prepared, prepare_term
+    from crescando.engine.plan import calls_in
+    from crescando.engine.scan.programs.states import TableStates
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "string_cost")
+    lazy_import(globals(), "crescando.compute.expressions.constants", "Constants")
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "evaluate")
+    lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
+    lazy_import(globals(), "crescando.compute.scalar.terms", "prepare_term")
+    lazy_import(globals(), "crescando.engine.plan", "calls_in")
 
 _NONE: frozenset[int] = frozenset()
 

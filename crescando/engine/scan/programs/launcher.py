@@ -1,26 +1,88 @@
-"""Begin the executions of programs on the current states of an engine's tables."""
+"""Keep the states of an engine's tables, and begin the executions of programs on the current ones."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.guard import GUARD, call_with
-from crescando.compute.statement.shape import Operation, Shape
+from crescando.compute.statement.operations import Entry, Operations
+from crescando.compute.statement.shape import Kind, Operation, Shape
 from crescando.engine.memory import NoRoomError
 from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Request, Resources, RowSink
-from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.scan.programs.facts import ProgramDeclinedError, UnsupportedError
-from crescando.engine.scan.programs.prepared import PreparedShape
-from crescando.engine.scan.programs.states import Lease, StateCache, TableState, TableStates
-from crescando.engine.storage.table import ScanTable
 from crescando.errors import CrescandoError
 
 if TYPE_CHECKING:
+    from crescando.engine.scan.programs import facts
     from crescando.engine.scan.programs.description import ProgramDescription
+    from crescando.engine.scan.programs.execution import Execution
+    from crescando.engine.scan.programs.prepared import PreparedShape
+    from crescando.engine.scan.programs.states import Lease, TableState, TableStates
+    from crescando.engine.storage.table import ScanTable
+else:
+    lazy_import(globals(), "crescando.engine.scan.programs", "facts")
+    lazy_import(globals(), "crescando.engine.scan.programs.execution", "Execution")
+    lazy_import(globals(), "crescando.engine.scan.programs.states", "Lease", "TableState")
 
 Read = tuple[Shape, tuple[Any, ...]]
+
+
+class StateCache:
+    """The states of an engine's tables. All methods but `retained` need exclusive access to the engine."""
+
+    def __init__(self) -> None:
+        self.current: dict[int, TableState] = {}
+        self.retired: list[TableState] = []
+        """Those that a write has outdated while a read used them."""
+        self._depths: dict[int, tuple[int, dict[int, int]]] = {}
+        """By table, with the order of magnitude of its size, whose change makes them obsolete."""
+
+    def open(self, live: ScanTable) -> TableState:
+        """Create the current state of a table."""
+        table, size = live.schema.id, live.n_stored.bit_length()
+        if table not in self._depths or self._depths[table][0] != size:
+            self._depths[table] = size, {}
+        state = self.current[table] = TableState(live, self._depths[table][1])
+        return state
+
+    def before_executing(self, entries: Iterable[Entry]) -> None:
+        """Retire the states of the tables that a batch may change."""
+        for entry in entries:
+            if not isinstance(entry, (Operation, Operations)):
+                self.retired += self.current.values()
+                self.current = {}
+            elif entry.shape.kind is not Kind.READ and entry.shape.table in self.current:
+                self.retired += (self.current.pop(entry.shape.table),)
+        if self.retired:
+            self.close_unused()
+
+    def retire(self, table: int) -> None:
+        """Retire the state of a table whose rows will move."""
+        if table in self.current:
+            self.retired.append(self.current.pop(table))
+            self.close_unused()
+
+    def before_change(self) -> None:
+        """Retire all states, before a change that is not an ordinary write."""
+        self.retired += self.current.values()
+        self.current, self._depths = {}, {}
+        self.close_unused()
+
+    def close_unused(self) -> None:
+        """Close the retired states whose reads have finished."""
+        used = []
+        for state in self.retired:
+            if state.leases:
+                used.append(state)
+            else:
+                state.close()
+        self.retired = used
+
+    def retained(self) -> list[TableState]:
+        """Return the states that are open."""
+        return [*self.current.copy().values(), *self.retired]
 
 
 class Launcher:
@@ -83,11 +145,11 @@ class Launcher:
         )
         try:
             return call_with(GUARD, binding, lambda: describe(prepared, binding))
-        except UnsupportedError:
+        except facts.UnsupportedError:
             return "programs do not support its shape"
         except NoRoomError, MemoryError:
             return "there is no memory to compile its program"
-        except (ProgramDeclinedError, CrescandoError) as error:
+        except (facts.ProgramDeclinedError, CrescandoError) as error:
             return f"its program declines it: {error}"
         finally:
             if binding.reservation is not None:

@@ -11,9 +11,12 @@ Invariants:
 - The rows from before a restart only save time. A full process frees them, and the repair begins again.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from __future__ import annotations
 
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from crescando.common.lazy import lazy_import
 from crescando.common.scopes import common
 from crescando.process import earliest
 from crescando.roles.limits import StorageLimits
@@ -27,8 +30,6 @@ from crescando.roles.protocol.migration import (
     TransferPart,
     TransferUnknown,
 )
-from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
-from crescando.roles.storage.bulk.migration_sender import OutgoingTransfer
 from crescando.roles.storage.bulk.migration_worker import (
     Barrier,
     EndTransfer,
@@ -47,6 +48,13 @@ from crescando.routing.control import DropChange, MessageId, Ready
 from crescando.routing.store import StoreConfig, Transfer
 from crescando.schema import TableSchema
 from crescando.types import ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
+    from crescando.roles.storage.bulk.migration_sender import OutgoingTransfer
+else:
+    lazy_import(globals(), "crescando.roles.storage.bulk.migration_receiver", "IncomingTransfer")
+    lazy_import(globals(), "crescando.roles.storage.bulk.migration_sender", "OutgoingTransfer")
 
 RECONNECT_S = 0.1
 """Delay before reconnecting after a connection was lost or refused."""

@@ -16,13 +16,16 @@ retain 5 MB, and it stays. Further updates raise that to 40 MB, so the worker co
 releases the snapshot. Fetches then return those pages, and only new reads find that the pin has ended.
 """
 
+from __future__ import annotations
+
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from crescando.catalog.hidden import without_hidden_columns
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.operations import DataEntry, Entry, last_position
 from crescando.compute.statement.shape import JoinShape, Shape
 from crescando.engine.base import Cancelled, CapabilityError, DeferredScan, Engine, PinnedTables, Results
@@ -30,9 +33,14 @@ from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.errors import StatementError
 from crescando.roles.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinResponse
 from crescando.roles.storage.bulk.migration_worker import TimeBudget
-from crescando.roles.storage.bulk.paged_read import RESTARTED, PagedRead
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.roles.storage.bulk import paged_read
+    from crescando.roles.storage.bulk.paged_read import PagedRead
+else:
+    lazy_import(globals(), "crescando.roles.storage.bulk", "paged_read")
 
 READS_MAX = 64
 """Number of reads whose matches are cached between pages. An evicted read scans again."""
@@ -371,7 +379,7 @@ class PinWorker:
         elif fetch.pin not in self._pins:
             return PinFault("over", "it was released")
         elif fetch.offset and isinstance(job.shape, JoinShape):
-            return RESTARTED
+            return paged_read.RESTARTED
         else:
             try:
                 self._begin_read(key, job)
@@ -392,7 +400,7 @@ class PinWorker:
         cached = [each for each, earlier in self._reads.items() if not earlier.is_kept]
         if len(cached) >= READS_MAX:
             del self._reads[cached[0]]
-        self._reads[key] = PagedRead(read, key.n_strips, is_kept=pin in self._paged)
+        self._reads[key] = paged_read.PagedRead(read, key.n_strips, is_kept=pin in self._paged)
 
     def take_detached(self) -> tuple[tuple[PinId, str], ...]:
         """Return `PinResult.detached` since the last call."""

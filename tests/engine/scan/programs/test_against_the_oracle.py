@@ -9,7 +9,7 @@ from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.base import Rows
 from crescando.engine.scan.programs import arithmetic, intervals
 from crescando.engine.scan.programs.batches import advance
-from crescando.engine.scan.programs.states import StateCache
+from crescando.engine.scan.programs.launcher import StateCache
 from crescando.types import FULL_RING
 from tests.compute.compiled import using
 from tests.engine.differential import CLIENTS, Answer, add_rows, check_read, one_engine

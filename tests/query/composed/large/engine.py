@@ -10,8 +10,7 @@ from unittest.mock import patch
 from crescando.composition import readers
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.program_format import ZONE_ROWS
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.executors import LONG_ROWS
+from crescando.engine.scan.engine import LONG_ROWS, ScanEngine
 from crescando.testing.harness.imports import import_all
 
 REAL_ROWS = 1 << 20

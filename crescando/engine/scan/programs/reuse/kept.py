@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from crescando.engine.memory import Pool
-from crescando.engine.scan.programs.reuse.saved import SavedGroups
-from crescando.engine.scan.programs.reuse.zone_sets import ZoneSet
 
 if TYPE_CHECKING:
     from crescando.engine.scan.programs.reuse.awaiting import Computation
     from crescando.engine.scan.programs.reuse.changes import Basis, Bounds
+    from crescando.engine.scan.programs.reuse.saved import SavedGroups
+    from crescando.engine.scan.programs.reuse.zone_sets import ZoneSet
 
 BYTES_MAX, QUESTIONS_MAX = 1 << 30, 1 << 14
 """The limits on the results, and on the questions that have none; the least recently used is evicted."""
