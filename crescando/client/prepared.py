@@ -237,7 +237,7 @@ class PreparedStatement[H: ReadHandle[Any] | WriteHandle]:
         """
         request = self._current(self._dispatcher).prepared.request(params)
         self._dispatcher.check_entry()
-        future = self._dispatcher.backend.explain(request)
+        future = self._dispatcher.backend.out_of_band.explain(request)
         handle: ControlHandle[tuple[Explanation, ...]] = ControlHandle(
             self._dispatcher, future, Explanations, f"explain() on table {self._table!r}"
         )

@@ -70,6 +70,7 @@ class EngineBackend:
         self.tables: dict[str, TableSchema] = {}
         self.catalog = SimpleNamespace(tables={}, pending_changes=set(), refresh=self._refresh_catalog)
         self.ddl = SimpleNamespace(create_table=self._create_table, drop_table=self._drop_table)
+        self.out_of_band = SimpleNamespace(explain=self._explain)
         self.config = SimpleNamespace(borders=tuple)
         self.long_tables = {}
         self.n_batches = 0
@@ -161,7 +162,7 @@ class EngineBackend:
         self._later(lambda: _settle(future, lambda: self._create(schema, is_heard=True)))
         return future
 
-    def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
+    def _explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
         """Let every engine explain."""
         done: Future[tuple[Explanation, ...]] = Future()
         told = (engine.explain(request.shape, request.parameters) for engine in self.engines)

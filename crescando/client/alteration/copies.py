@@ -48,7 +48,7 @@ def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> Tab
 def rooms(change: SchemaChange) -> dict[ProcessId, int]:
     """Return the bytes of rows that each storage process on the ring can still take, if it has a limit."""
     processes = change.result(change.backend.config.ring_members())
-    found = {each: change.result(change.backend.ask_room(each)) for each in processes}
+    found = {each: change.result(change.backend.out_of_band.ask_room(each)) for each in processes}
     return {process: room for process, room in found.items() if room is not None}
 
 

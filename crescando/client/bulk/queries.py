@@ -16,7 +16,7 @@ from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
 
 _SHARED = frozenset(
-    {"call_later", "cancel", "explain", "flush", "in_flight", "request_bytes_max", "throttle", "timeout_s"}
+    {"call_later", "cancel", "flush", "in_flight", "request_bytes_max", "throttle", "timeout_s"}
 )
 """The members of the session's backend that change nothing in the store."""
 
@@ -60,6 +60,7 @@ class _PinnedBackend:
         self._backend, self._snapshot = backend, snapshot
         self.long_tables: Mapping[int, TableProfile] = {}  # A write must be refused, not prepared.
         self.catalog = _RefusingPart(tables=catalog, refresh=partial(_fetched, catalog))
+        self.out_of_band = _RefusingPart(explain=backend.out_of_band.explain)
 
     def __getattr__(self, name: str) -> Any:
         if name in PARTS:

@@ -16,7 +16,7 @@ def allowance(backend: Backend, table: str, n_bytes: int) -> Steps[float]:
     members, least = backend.config.ring_members(), float("inf")
     yield members
     responding = set(backend.responding_storages()).intersection(members.result())
-    for process, reply in {each: backend.ask_room(each) for each in sorted(responding)}.items():
+    for process, reply in {each: backend.out_of_band.ask_room(each) for each in sorted(responding)}.items():
         yield reply
         if reply.exception() is not None or (room := reply.result()) is None:
             continue

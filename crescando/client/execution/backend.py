@@ -107,7 +107,7 @@ class CachedCatalog(Protocol):
         ...
 
     def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
-        """Record the definitions of a committed `publication`, in case the temporary ones are lost."""
+        """Record the definitions of a committed `Drafts.publication`, in case the temporary ones are lost."""
         ...
 
     def forget_lost(self, namespace: Namespace) -> None:
@@ -194,6 +194,91 @@ class Partitioners(Protocol):
 
         Unless it `is_fresh`, an earlier success on some rows suffices. Operations are checked in any case.
         """
+        ...
+
+
+class Drafts(Protocol):
+    """The part of a `Backend` for the DDL of transactions; see `routing.drafts`."""
+
+    def preview(
+        self, tables: Sequence[TableSchema], method: str, *arguments: Any
+    ) -> tuple[Sequence[TableSchema], dict[int, int]]:
+        """Compute what a method of `Ddl` would make of a catalog with these tables, or refuse.
+
+        Return the tables afterwards, and the id of the copy for each table that one replaces.
+        """
+        ...
+
+    @changing
+    @ordered
+    def stage(
+        self,
+        owner: int,
+        locks: Sequence[tuple[int, int]] = (),
+        tables: Sequence[TableSchema] = (),
+        released: Sequence[int] = (),
+        merged: Sequence[int] = (),
+        preempted: Sequence[int] = (),
+        *,
+        reserves_ids: bool = False,
+        deferred: Sequence[TableSchema] = (),
+        fences: Sequence[tuple[int, Fence | None]] = (),
+        sent: Future[None] | None = None,
+    ) -> Future[Any]:
+        """Change what a draft holds, without waiting for locks; see `routing.control.Stage`.
+
+        `sent` completes once later requests can only follow it in the log, or it has failed.
+        """
+        ...
+
+    def defer_table(self, owner: int, table: TableSchema) -> None:
+        """Create a draft's hidden table, which has a reserved id, just before the first operation on it."""
+        ...
+
+    def withdraw_tables(self, tables: Sequence[int]) -> None:
+        """Undo `defer_table` for those of some tables that no operation has used."""
+        ...
+
+    @changing
+    @ordered
+    def publish(
+        self,
+        owner: int,
+        tables: Sequence[TableSchema] = (),
+        dropped: Sequence[int] = (),
+        *,
+        is_mirror: bool = False,
+    ) -> Future[Any]:
+        """End a draft; see `routing.control.Publish`. A rollback is resent, so no `owner` may be reused."""
+        ...
+
+    @changing
+    def publication(
+        self,
+        owner: int,
+        tables: Sequence[TableSchema],
+        dropped: Sequence[int],
+        writes: Sequence[Request],
+        *,
+        is_mirror: bool = False,
+    ) -> Request:
+        """Return the request for `publish` together with writes to tables that the draft holds."""
+        ...
+
+
+class OutOfBand(Protocol):
+    """The part of a `Backend` that addresses individual processes, bypassing the log."""
+
+    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
+        """Send ``make_message(request_number)`` to a process; the result is its reply."""
+        ...
+
+    def ask_room(self, process: ProcessId) -> Future[int | None]:
+        """Ask a storage process how many more bytes of rows it can hold; None stands for any number."""
+        ...
+
+    def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
+        """Collect each reachable storage process's plan for a request."""
         ...
 
 
@@ -388,72 +473,8 @@ class Backend(Protocol):
         """Send queued operations now, unless operation `number`, which the caller awaits, has been sent."""
         ...
 
-    def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
-        """Collect each reachable storage process's plan for a request, out of band."""
-        ...
-
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """Fail unfinished reads and unsent writes with `ReadCancelledError`; a sent write proceeds."""
-        ...
-
-    def preview(
-        self, tables: Sequence[TableSchema], method: str, *arguments: Any
-    ) -> tuple[Sequence[TableSchema], dict[int, int]]:
-        """Compute what a method such as `redefine` would make of a catalog with these tables, or refuse.
-
-        Return the tables afterwards, and the id of the copy for each table that one replaces.
-        """
-        ...
-
-    def stage(
-        self,
-        owner: int,
-        locks: Sequence[tuple[int, int]] = (),
-        tables: Sequence[TableSchema] = (),
-        released: Sequence[int] = (),
-        merged: Sequence[int] = (),
-        preempted: Sequence[int] = (),
-        *,
-        reserves_ids: bool = False,
-        deferred: Sequence[TableSchema] = (),
-        fences: Sequence[tuple[int, Fence | None]] = (),
-        sent: Future[None] | None = None,
-    ) -> Future[Any]:
-        """Change what a draft holds, without waiting for locks; see `routing.control.Stage`.
-
-        `sent` completes once later requests can only follow it in the log, or it has failed.
-        """
-        ...
-
-    def defer_table(self, owner: int, table: TableSchema) -> None:
-        """Create a draft's hidden table, which has a reserved id, just before the first operation on it."""
-        ...
-
-    def withdraw_tables(self, tables: Sequence[int]) -> None:
-        """Undo `defer_table` for those of some tables that no operation has used."""
-        ...
-
-    def publish(
-        self,
-        owner: int,
-        tables: Sequence[TableSchema] = (),
-        dropped: Sequence[int] = (),
-        *,
-        is_mirror: bool = False,
-    ) -> Future[Any]:
-        """End a draft; see `routing.control.Publish`. A rollback is resent, so no `owner` may be reused."""
-        ...
-
-    def publication(
-        self,
-        owner: int,
-        tables: Sequence[TableSchema],
-        dropped: Sequence[int],
-        writes: Sequence[Request],
-        *,
-        is_mirror: bool = False,
-    ) -> Request:
-        """Return the request for `publish` together with writes to tables that the draft holds."""
         ...
 
     @property
@@ -474,6 +495,16 @@ class Backend(Protocol):
     @property
     def partitioners(self) -> Partitioners:
         """The checks of partitioner plug-ins."""
+        ...
+
+    @property
+    def drafts(self) -> Drafts:
+        """The DDL of transactions."""
+        ...
+
+    @property
+    def out_of_band(self) -> OutOfBand:
+        """The requests to individual processes."""
         ...
 
     @property
@@ -574,16 +605,8 @@ class Backend(Protocol):
         """Return the storage processes that are connected and not silent."""
         ...
 
-    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
-        """Send ``make_message(request_number)`` to a process, out of band; the result is its reply."""
-        ...
-
     def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
-        ...
-
-    def ask_room(self, process: ProcessId) -> Future[int | None]:
-        """Ask a storage process how many more bytes of rows it can hold; None stands for any number."""
         ...
 
     def close(self, timeout_s: float) -> None:
@@ -595,6 +618,8 @@ PARTS: dict[str, type] = {
     "catalog": CachedCatalog,
     "config": Configuration,
     "ddl": Ddl,
+    "drafts": Drafts,
+    "out_of_band": OutOfBand,
     "partitioners": Partitioners,
     "sequences": Sequences,
 }
@@ -621,6 +646,16 @@ class Intercepted:
 
 
 _FORMER = {
+    "preview": "drafts.preview",
+    "stage": "drafts.stage",
+    "defer_table": "drafts.defer_table",
+    "withdraw_tables": "drafts.withdraw_tables",
+    "publish": "drafts.publish",
+    "publication": "drafts.publication",
+    "ask": "out_of_band.ask",
+    "ask_room": "out_of_band.ask_room",
+    "explain": "out_of_band.explain",
+    "read_replica": "out_of_band.read_replica",
     "refresh_catalog": "catalog.refresh",
     "current_catalog": "catalog.current",
     "catalog_changes": "catalog.pending_changes",

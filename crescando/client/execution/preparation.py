@@ -29,7 +29,9 @@ class _Round:
 
     def __init__(self, backend: Backend, processes: Iterable[ProcessId], make: Callable[[int], Any]) -> None:
         self.done = Promise[None]()
-        self._asked: dict[ProcessId, Future[BranchReply]] = {x: backend.ask(x, make) for x in processes}
+        self._asked: dict[ProcessId, Future[BranchReply]] = {
+            x: backend.out_of_band.ask(x, make) for x in processes
+        }
         if self._asked:
             backend.call_later(REPLY_S, partial(self.done.set_result, None))
         for each in self._asked.values():
@@ -136,7 +138,7 @@ class Preparation:
         """Free the branches that no write has used."""
         with suppress(ClosedError):
             for process in self._processes:
-                self._dispatcher.backend.ask(process, partial(EndPreparation, token=self._token))
+                self._dispatcher.backend.out_of_band.ask(process, partial(EndPreparation, token=self._token))
         self._token, self._processes = b"", ()
 
 

@@ -11,9 +11,7 @@ from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
 from crescando.roles.protocol.requests import Request
 
-_CHANGING = frozenset(
-    {"abort_load", "begin_load", "close_load", "renew_load", "publication", "publish", "stage"}
-)
+_CHANGING = frozenset({"abort_load", "begin_load", "close_load", "renew_load"})
 """The backend's own methods, besides `submit_batch`, that change tables or their rows."""
 
 

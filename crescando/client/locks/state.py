@@ -29,8 +29,15 @@ Coverage = dict[Name, tuple[LockStrength, bool]]
 """The strength of the implicit lock on some names, and whether its holder now has that explicitly."""
 
 
+class _OutOfBandLink(Protocol):
+    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]: ...
+
+
 class LockLink(Protocol):
     """The members of a backend that its locks use. `Backend` documents those that it shares."""
+
+    @property
+    def out_of_band(self) -> _OutOfBandLink: ...
 
     @property
     def last_number(self) -> int: ...
@@ -57,8 +64,6 @@ class LockLink(Protocol):
     def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]: ...
 
     def responding_storages(self) -> list[ProcessId]: ...
-
-    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]: ...
 
 
 class ClientHolder(Holder):

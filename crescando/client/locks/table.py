@@ -273,7 +273,7 @@ class LockTable(LockState):
         if ids := tuple({x.id for x in tables if x is not None and x.fence and x.fence.is_lasting}):
             with suppress(ClosedError):
                 for process in self.backend.responding_storages():
-                    self.backend.ask(process, partial(Waiting, tables=ids))
+                    self.backend.out_of_band.ask(process, partial(Waiting, tables=ids))
 
     def all_waits(self) -> list[Wait]:
         """Return the waits of every kind."""

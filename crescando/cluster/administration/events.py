@@ -146,7 +146,9 @@ class EventLog:
                 return
             self._polling.add(process)
             after = self._upto
-        client.ask(process, partial(Watch, after=after)).add_done_callback(partial(self._on_reply, process))
+        client.out_of_band.ask(process, partial(Watch, after=after)).add_done_callback(
+            partial(self._on_reply, process)
+        )
 
     def _on_reply(self, process: ProcessId, future: Future[object]) -> None:
         with self._lock:

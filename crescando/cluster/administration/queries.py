@@ -92,7 +92,7 @@ class AdminQueries:
 
     def _rooms(self, processes: Iterable[ProcessId]) -> dict[ProcessId, int]:
         """Return the bytes that each process can still hold, if it responds and has a limit."""
-        futures = {each: self._backend().ask_room(each) for each in sorted(processes)}
+        futures = {each: self._backend().out_of_band.ask_room(each) for each in sorted(processes)}
         deadline_s, rooms = time.monotonic() + ROOM_S, {}
         for process, future in futures.items():
             with suppress(CrescandoError):
@@ -137,7 +137,7 @@ class AdminQueries:
         process = identify(
             name, sorted(config.storages | config.supers), "among the storage processes and supers"
         )
-        reply = self._backend().ask(process, Retire)
+        reply = self._backend().out_of_band.ask(process, Retire)
         while True:
             # Check the reply before reading the Config: leaving also fails the request, by disconnecting.
             fault = reply.exception() if reply.done() else None
@@ -174,7 +174,10 @@ class AdminQueries:
         from crescando.cluster.administration.progress import TransferReports
 
         receivers = {copy.receiver for change in changes for copy in change.copies}
-        futures = {receiver: self._backend().ask(receiver, ProgressRequest) for receiver in sorted(receivers)}
+        futures = {
+            receiver: self._backend().out_of_band.ask(receiver, ProgressRequest)
+            for receiver in sorted(receivers)
+        }
         deadline_s = time.monotonic() + PROGRESS_S
         found: dict[TransferId, CopyProgress] = {}
         silent: set[ProcessId] = set()
@@ -196,7 +199,7 @@ class AdminQueries:
         parts = set(cut_at((*existing, *borders))).difference(cut_at(existing))
         request = partial(SizeRequest, ranges=tuple(sorted(parts)), precedes_split=True)
         owners = sorted({owner for each in parts for owner in config.live_owners(each)})
-        futures = {owner: self._backend().ask(owner, request) for owner in owners}
+        futures = {owner: self._backend().out_of_band.ask(owner, request) for owner in owners}
         deadline_s = time.monotonic() + REPLY_S
         for owner, future in futures.items():
             with suppress(CrescandoError):
@@ -215,7 +218,7 @@ class AdminQueries:
             for owner in config.live_owners(each)[:1]:
                 by_owner.setdefault(owner, []).append(each)
         futures = {
-            owner: self._backend().ask(owner, partial(_size_request, ranges=tuple(owned)))
+            owner: self._backend().out_of_band.ask(owner, partial(_size_request, ranges=tuple(owned)))
             for owner, owned in by_owner.items()
         }
         deadline_s = time.monotonic() + REPLY_S

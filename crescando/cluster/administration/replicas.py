@@ -32,4 +32,4 @@ def read_replica(
     if table not in backend.catalog.tables:
         backend.catalog.refresh().result(timeout_s)
     table = resolve_name(table, backend.catalog.tables, ignores_case=True)
-    return rows_answer()(backend.read_replica(process, key_range, table).result(timeout_s))
+    return rows_answer()(backend.out_of_band.read_replica(process, key_range, table).result(timeout_s))

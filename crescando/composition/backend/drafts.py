@@ -10,12 +10,9 @@ from crescando.client.futures.promise import fail, resolve
 from crescando.client.locks.catalog import RESEND_S
 from crescando.common.threads import Future
 from crescando.composition.backend.catalog import CatalogCache
-from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.driver import ClientDriver, resolving
-from crescando.composition.runtime.loop import LoopThread
 from crescando.compute.statement.shape import JoinShape, is_fork
 from crescando.errors import OUTDATED, ClosedError, RefusedError
-from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.protocol.commits import encode_writes
 from crescando.roles.protocol.requests import Request, RequestBatch
@@ -35,7 +32,6 @@ from crescando.routing.control import (
 )
 from crescando.routing.drafts import RESERVED_MAX
 from crescando.schema import Fence, TableSchema
-from crescando.transport.base import Transport
 from crescando.types import FULL_RING
 
 _MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
@@ -48,31 +44,26 @@ _MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
 }
 
 
-class DraftRequests(ClientDriver):
-    """The backend's methods for transactional DDL. They complete when the cached catalogs show the effect."""
+class DraftRequests:
+    """The `Drafts` of one session. Its requests complete when the cached catalog shows the effect."""
 
-    catalog: CatalogCache
-    config: ConfigRequests
-
-    def __init__(
-        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
-    ) -> None:
+    def __init__(self, driver: ClientDriver, catalog: CatalogCache) -> None:
+        self._driver, self._catalog = driver, catalog
         self._stamps = count(1)
-        self._deferred: dict[int, tuple[int, TableSchema]] = {}
+        self.deferred: dict[int, tuple[int, TableSchema]] = {}
         """The arguments of `defer_table`, by table id."""
-        super().__init__(core, loop, transport, ended)
 
     def preview(
         self, tables: Sequence[TableSchema], method: str, *arguments: Any
     ) -> tuple[Sequence[TableSchema], dict[int, int]]:
-        """See `Backend.preview`."""
-        stored = self.catalog.stored
+        """See `Drafts.preview`."""
+        stored = self._catalog.stored
         unused = dict(zip([each.id for each in stored.tables], stored.next_columns, strict=True))
         # The store may not have a deferred table yet.
         next_columns = [unused.get(each.id, each.columns[-1].id + 1) for each in tables]
         before = Catalog(tuple(tables), tuple(next_columns), stored.next_table)
         try:
-            after = before.after(_MESSAGES[method](*arguments), self.core.me).tables
+            after = before.after(_MESSAGES[method](*arguments), self._driver.core.me).tables
         except Refusal as refusal:
             raise RefusedError(refusal.reason) from None
         return after, before.successors(after)
@@ -91,7 +82,7 @@ class DraftRequests(ClientDriver):
         fences: Sequence[tuple[int, Fence | None]] = (),
         sent: Future[None] | None = None,
     ) -> Future[Catalog]:
-        """See `Backend.stage`."""
+        """See `Drafts.stage`."""
         done: Future[Catalog] = Future()
         message = Stage(
             owner,
@@ -107,45 +98,39 @@ class DraftRequests(ClientDriver):
         )
 
         def is_staged(_: object, *, is_last: bool) -> bool:
-            if self.catalog.stored.draft(self.core.me, owner).stamp >= message.stamp:
-                resolve(done, self.catalog.stored)
+            if self._catalog.stored.draft(self._driver.core.me, owner).stamp >= message.stamp:
+                resolve(done, self._catalog.stored)
             elif is_last:
                 fail(done, RefusedError(OUTDATED))
             return done.done()
 
         if sent is not None:
             done.add_done_callback(lambda _: resolve(sent, None))
-        self.catalog.change(message, done, is_staged, waits=False, sent=sent)
+        self._catalog.change(message, done, is_staged, waits=False, sent=sent)
         return done
 
     def defer_table(self, owner: int, table: TableSchema) -> None:
-        """See `Backend.defer_table`."""
-        self._deferred[table.id] = owner, table
+        """See `Drafts.defer_table`."""
+        self.deferred[table.id] = owner, table
 
     def withdraw_tables(self, tables: Sequence[int]) -> None:
-        """See `Backend.withdraw_tables`."""
+        """See `Drafts.withdraw_tables`."""
         for each in tables:
-            self._deferred.pop(each, None)
+            self.deferred.pop(each, None)
 
-    def _on_dequeued(self, batches: Sequence[TokenBatch]) -> None:
-        if self._deferred:
-            for each in batches:
-                self._create_deferred(each)
-        super()._on_dequeued(batches)
-
-    def _create_deferred(self, batch: TokenBatch) -> None:
+    def create_deferred(self, batch: TokenBatch) -> None:
         """Create the deferred tables of each draft that some operations use. If that fails, so do they."""
         requests, used = batch.requests, set[int]()
         for shape in [requests.shape] if isinstance(requests, RequestBatch) else [x.shape for x in requests]:
             used.add(shape.table)
             if isinstance(shape, JoinShape):
                 used.update(shape.checked_tables)
-        deferred = self._deferred.copy()
+        deferred = self.deferred.copy()
         for owner in {deferred[each][0] for each in used & deferred.keys()}:
             tables = tuple(table for key, table in deferred.values() if key == owner)
             self.withdraw_tables([each.id for each in tables])
             message, done = Stage(owner, stamp=0, deferred=tables), Future[None]()
-            self.when_connected(partial(self.configure, message, resolving(done)), done)
+            self._driver.when_connected(partial(self._driver.configure, message, resolving(done)), done)
 
     def publish(
         self,
@@ -155,12 +140,12 @@ class DraftRequests(ClientDriver):
         *,
         is_mirror: bool = False,
     ) -> Future[Catalog]:
-        """See `Backend.publish`."""
+        """See `Drafts.publish`."""
         done: Future[Catalog] = Future()
 
         def is_ended(_: object, *, is_last: bool) -> bool:
-            if is_last or not self.catalog.stored.draft(self.core.me, owner).stamp:
-                resolve(done, self.catalog.stored)
+            if is_last or not self._catalog.stored.draft(self._driver.core.me, owner).stamp:
+                resolve(done, self._catalog.stored)
             return done.done()
 
         def roll_back() -> None:
@@ -171,10 +156,10 @@ class DraftRequests(ClientDriver):
             # The session may outlast an outage, and its draft with it.
             if done.exception() is not None and not isinstance(done.exception(), RefusedError | ClosedError):
                 with suppress(ClosedError):
-                    self.call_later(RESEND_S, roll_back)
+                    self._driver.call_later(RESEND_S, roll_back)
 
         message = Publish(owner, tuple(tables), tuple(dropped), is_mirror=is_mirror)
-        self.catalog.change(message, done, is_ended, waits=False)
+        self._catalog.change(message, done, is_ended, waits=False)
         if not (tables or dropped):
             done.add_done_callback(repeat_if_lost)
         return done
@@ -188,7 +173,7 @@ class DraftRequests(ClientDriver):
         *,
         is_mirror: bool = False,
     ) -> Request:
-        """See `Backend.publication`. A mirror's first write is its state, which needs no free memory."""
+        """See `Drafts.publication`. A mirror's first write is its state, which needs no free memory."""
         message = Publish(
             owner,
             tuple(tables),

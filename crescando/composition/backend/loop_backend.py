@@ -1,7 +1,7 @@
 """The complete `Backend` of one session, and its orderly shutdown."""
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -13,18 +13,20 @@ from crescando.composition.backend.catalog import CatalogCache, DdlRequests
 from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.drafts import DraftRequests
 from crescando.composition.backend.loads import LoadRequests
+from crescando.composition.backend.out_of_band import OutOfBandRequests
 from crescando.composition.backend.partitioners import PartitionerGate
 from crescando.composition.backend.sequences import SequenceRequests
 from crescando.composition.backend.snapshots import SnapshotRequests
 from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError
 from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.records import TokenBatch
 from crescando.routing.control import Leave
 from crescando.transport.base import Transport
 
 
 @former_names
-class LoopBackend(DraftRequests, LoadRequests, SnapshotRequests):
+class LoopBackend(LoadRequests, SnapshotRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
 
     def __init__(
@@ -34,9 +36,17 @@ class LoopBackend(DraftRequests, LoadRequests, SnapshotRequests):
         self.config = ConfigRequests(self, loop)
         self.catalog = CatalogCache(self, loop, self.config)
         self.ddl = DdlRequests(self.catalog)
+        self.drafts = DraftRequests(self, self.catalog)
+        self.out_of_band = OutOfBandRequests(self, self.catalog)
         self.partitioners = PartitionerGate(self, loop, self.config, self.catalog)
         self.sequences = SequenceRequests(self, self.config)
         super().__init__(core, loop, transport, ended)
+
+    def _on_dequeued(self, batches: Sequence[TokenBatch]) -> None:
+        if self.drafts.deferred:
+            for each in batches:
+                self.drafts.create_deferred(each)
+        super()._on_dequeued(batches)
 
     def close(self, timeout_s: float) -> None:
         """Refuse new work, wait for the rest, and leave the cluster. Work that is still unfinished fails."""

@@ -7,33 +7,27 @@ from typing import Any
 from crescando.client.futures.promise import resolve, then
 from crescando.common.threads import Future
 from crescando.composition.backend.catalog import CatalogCache
-from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.driver import ClientDriver, resolving
 from crescando.compute.statement.shape import encode_parameters
 from crescando.errors import UnknownTableError
 from crescando.roles.client.tracking.records import Completion
-from crescando.roles.protocol.messages import Explain, PinRequest, ReadReplica, SizeRequest
-from crescando.roles.protocol.pins import PinCommand, PinResponse
+from crescando.roles.protocol.messages import Explain, ReadReplica, SizeRequest
 from crescando.roles.protocol.requests import Explanation, ReadOutcome, Request
 from crescando.types import KeyRange, ProcessId
 
 
-class OutOfBandRequests(ClientDriver):
-    """The backend's methods that address individual processes."""
+class OutOfBandRequests:
+    """The `OutOfBand` of one session."""
 
-    catalog: CatalogCache
-    config: ConfigRequests
+    def __init__(self, driver: ClientDriver, catalog: CatalogCache) -> None:
+        self._driver, self._catalog = driver, catalog
 
     def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
         """Send ``make_message(request_number)`` to a process; the result is its reply."""
         done: Future[Any] = Future()
-        start = partial(self.send_to, process, make_message, resolving(done))
-        self.schedule(start, done, needs_leader=False)
+        start = partial(self._driver.send_to, process, make_message, resolving(done))
+        self._driver.schedule(start, done, needs_leader=False)
         return done
-
-    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
-        """Send a storage process a request about a pinned snapshot."""
-        return then(self.ask(process, lambda number: PinRequest(number, request)), lambda reply: reply.answer)
 
     def ask_room(self, process: ProcessId) -> Future[int | None]:
         """Ask a storage process how many more bytes of rows it can hold; None stands for any number."""
@@ -41,18 +35,18 @@ class OutOfBandRequests(ClientDriver):
 
     def read_replica(self, process: ProcessId, key_range: KeyRange, table: str) -> Future[ReadOutcome]:
         """Read one replica's rows of a key range, with all columns."""
-        schema = self.catalog.tables.get(table)
+        schema = self._catalog.tables.get(table)
         if schema is None:
-            raise UnknownTableError(table, tuple(self.catalog.tables))
+            raise UnknownTableError(table, tuple(self._catalog.tables))
         columns = tuple(column.id for column in schema.columns)
         done: Future[ReadOutcome] = Future()
 
         def start() -> None:
-            self.send_to(
+            self._driver.send_to(
                 process, lambda number: ReadReplica(number, schema.id, key_range, columns), resolving(done)
             )
 
-        self.catalog.schedule_for_table(schema, start, done)
+        self._catalog.schedule_for_table(schema, start, done)
         return done
 
     def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
@@ -62,7 +56,7 @@ class OutOfBandRequests(ClientDriver):
         shape, parameters = request.shape.encode(), encode_parameters(request.shape, request.parameters)
 
         def start() -> None:
-            processes = tuple(self.core.reachable)
+            processes = tuple(self._driver.core.reachable)
 
             def on_reply(reply: Completion) -> None:
                 replies.append(reply.outcome)
@@ -71,9 +65,9 @@ class OutOfBandRequests(ClientDriver):
                     resolve(done, tuple(sorted(plans, key=lambda plan: plan.process)))
 
             for process in processes:
-                self.send_to(process, partial(Explain, shape=shape, parameters=parameters), on_reply)
+                self._driver.send_to(process, partial(Explain, shape=shape, parameters=parameters), on_reply)
             if not processes:
                 resolve(done, ())
 
-        self.catalog.schedule_for_table(request.schema, start, done)
+        self._catalog.schedule_for_table(request.schema, start, done)
         return done

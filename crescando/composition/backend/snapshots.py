@@ -17,6 +17,8 @@ from weakref import ref
 
 from crescando.client.futures.promise import Promise, then
 from crescando.common.threads import Future
+from crescando.composition.backend.config import ConfigRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.composition.backend.out_of_band import OutOfBandRequests
 from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.roles.client.tracking.records import Completion
@@ -30,6 +32,7 @@ from crescando.roles.protocol.pins import (
     PinHeld,
     PinId,
     PinReplicas,
+    PinResponse,
     ReleasePin,
 )
 from crescando.routing.control import Pin
@@ -58,9 +61,11 @@ class Waiter(NamedTuple):
     promise: Promise[PinReplicas | None]
 
 
-class SnapshotRequests(OutOfBandRequests):
+class SnapshotRequests(ClientDriver):
     """The backend's methods for snapshots; `Backend` specifies them."""
 
+    config: ConfigRequests
+    out_of_band: OutOfBandRequests
     _waiters: tuple[Waiter, ...] = ()
     """The calls that wait for their pins, oldest first. The loop's lock guards them."""
     _is_pinning = _lacks_snapshots = _is_keeping = False
@@ -107,6 +112,13 @@ class SnapshotRequests(OutOfBandRequests):
         done: Future[PinReplicas | None] = Future()
         self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done, is_paged=True)
         return done
+
+    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
+        """Send a storage process a request about a pinned snapshot."""
+        return then(
+            self.out_of_band.ask(process, lambda number: PinRequest(number, request)),
+            lambda reply: reply.answer,
+        )
 
     def keep_pin(self, pin: PinReplicas) -> None:
         """Keep a pin that another client has taken."""

@@ -39,7 +39,10 @@ def _skipped_tables(run: StatementRun, tables: tuple[int, ...]) -> set[int]:
     """Ask every storage process, and begin again if one fails meanwhile."""
     backend, request = run.dispatcher.home.backend, partial(VacuumRequest, tables=tables)
     while True:
-        replies = {process: backend.ask(process, request) for process in run.wait(backend.config.holders())}
+        replies = {
+            process: backend.out_of_band.ask(process, request)
+            for process in run.wait(backend.config.holders())
+        }
         _wait_for_all(run, replies)
         if not any(each.exception() for each in replies.values()):
             return {table for each in replies.values() for table in each.result().skipped}
@@ -52,7 +55,11 @@ def _wait_for_all(run: StatementRun, replies: Mapping[ProcessId, Future[VacuumRe
     session = run.dispatcher.home
     has_default_timeout = run.timeout_s == session.timeout_s
     while not block_all(replies.values(), POLL_S):
-        probes = [session.backend.ask_room(process) for process, reply in replies.items() if not reply.done()]
+        probes = [
+            session.backend.out_of_band.ask_room(process)
+            for process, reply in replies.items()
+            if not reply.done()
+        ]
         if block_all(probes, run.left_s) and has_default_timeout:
             run.restart_deadline()
         run.check_query()

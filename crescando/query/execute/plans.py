@@ -243,7 +243,7 @@ def constant(expression: Expr, values: ParamValues, clause: str, bound: BoundTer
 def access_paths(run: StatementRun, request: Request, *, skips_log: bool = False) -> list[str]:
     """Return each storage process's plan for a request, as indented lines."""
     lines: list[str] = []
-    for each in run.wait(run.dispatcher.backend.explain(request)):
+    for each in run.wait(run.dispatcher.backend.out_of_band.explain(request)):
         plan = each.explained
         if skips_log and plan.program and not plan.is_program:
             executor = "a prepared program; a cycle if it takes the log, as its first execution does"

@@ -162,7 +162,7 @@ def test_a_directory_reopens_after_tables_were_created_out_of_order(tmp_path):
                 end()
             assert db.execute("TABLE x").fetchall() == [(7,)]
         backend = store._dispatcher.backend
-        assert not backend._deferred
+        assert not backend.drafts.deferred
         assert not backend.catalog.stored.drafts
     with crescando.open(tmp_path) as store:
         assert sorted(store.tables()) == ["kept", "other0", "other1"]

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any, cast
 
 from crescando.cluster.administration.queries import AdminQueries
@@ -44,8 +45,9 @@ def test_a_process_that_holds_nearly_everything_is_weighed_as_finely_as_need_be(
     storages = [ProcessId("storage", f"s{n}", 1) for n in range(N_STORAGES)]
     config = Rubberband.genesis(storages=storages, replication=1)
     cluster = LopsidedCluster(config)
+    backend = cast("LoopBackend", SimpleNamespace(out_of_band=cluster))
 
-    weights, unknown = AdminQueries(lambda: cast("LoopBackend", cluster)).estimate_sizes(config)
+    weights, unknown = AdminQueries(lambda: backend).estimate_sizes(config)
 
     assert unknown == ()
     assert weights.n_rows == ROWS

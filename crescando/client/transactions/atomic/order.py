@@ -53,7 +53,7 @@ from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.locking.queues import Wait
 from crescando.roles.protocol.requests import Request, RequestBatch, SchemaChanged
 
-_ORDERED = frozenset({"begin_load", "pin", "publish", "stage", "take_snapshot"})
+_ORDERED = frozenset({"begin_load", "pin", "take_snapshot"})
 """The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
 
 _MEASURED_MAX = 1_024

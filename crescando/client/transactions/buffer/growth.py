@@ -39,7 +39,7 @@ def require_room(dispatcher: Dispatcher, update: Request, n_bytes: int) -> Steps
     backend = dispatcher.backend
     everyone, replicas = backend.config.ring_members(), backend.config.ring_members(_ONE_KEY)
     yield from (everyone, replicas)
-    rooms = {process: backend.ask_room(process) for process in everyone.result()}
+    rooms = {process: backend.out_of_band.ask_room(process) for process in everyone.result()}
     yield from rooms.values()
     is_reference = isinstance(update.schema.partition, ReferencePartition)
     share = n_bytes if is_reference else n_bytes * len(replicas.result()) // max(len(rooms), 1)

@@ -69,13 +69,13 @@ def publish_steps(
         _check_shapes(writes, tables)
         yield from _lock(sender, owner, table_locks, others)
         yield from _validate(sender, reads, locks)
-        request = backend.publication(owner, tables, dropped, writes)
+        request = backend.drafts.publication(owner, tables, dropped, writes)
         return (yield from _send(sender, request, tables, on_sent))
     else:
         current_tables(sender, others)
         yield from _validate(sender, reads, locks)
         sender.check_running()
-    done = backend.publish(owner, tables, dropped)
+    done = backend.drafts.publish(owner, tables, dropped)
     on_sent()
     yield done
     done.result()
@@ -97,7 +97,7 @@ def _lock(sender: Sender, owner: int, locks: TableLocks, requests: Sequence[Requ
     while tables := current_tables(sender, requests):
         sender.check_running()
         yield from sender.turn.await_others(tables)
-        done = backend.stage(owner, [(each.id, each.version) for each in tables])
+        done = backend.drafts.stage(owner, [(each.id, each.version) for each in tables])
         yield done
         try:
             done.result()

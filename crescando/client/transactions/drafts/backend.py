@@ -6,7 +6,7 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from crescando.client.execution.backend import Backend, CachedCatalog, former_names
+from crescando.client.execution.backend import Backend, CachedCatalog, Intercepted, former_names
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, PrivateTables
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import then
@@ -95,10 +95,14 @@ class PrivateBackend:
                 requests = [replace(requests[0], load=replace(end, lock=0)), *requests[1:]]
         self._backend.submit_batch(requests, pendings, may_defer=may_defer)
 
-    def explain(self, request: Request) -> Future[Any]:
+    @property
+    def out_of_band(self) -> Intercepted:
+        return Intercepted(self._backend.out_of_band, {"explain"}, self._explain)
+
+    def _explain(self, explain: Callable[[Request], Future[Any]], request: Request) -> Future[Any]:
         if request.schema is not None:
             self._draft.require_created([request.schema])
-        return self._backend.explain(request)
+        return explain(request)
 
 
 class DraftBackend(PrivateBackend):

@@ -71,7 +71,7 @@ class PrivateCatalog:
         return table in self.stored and self.stored[table].is_hidden
 
     def effect(self, method: str, *arguments: Any) -> tuple[dict[int, TableSchema], Definitions]:
-        """Return the entries that a method of the backend would change, as they are now and afterwards.
+        """Return the entries that a method of `Ddl` would change, as they are now and afterwards.
 
         Raises `RefusedError` as the store would, except that the locks of others are ignored.
         """
@@ -83,7 +83,7 @@ class PrivateCatalog:
         current = {each.id: each for each in _involved(self.current(), subjects) if each.namespace != LOST}
         own = self.definitions.tables
         old = {key: _unlocked(x) for key, x in sorted(current.items()) if key in own or not x.is_hidden}
-        after, successors = self._backend.preview(list(old.values()), method, *arguments)
+        after, successors = self._backend.drafts.preview(list(old.values()), method, *arguments)
         changes: dict[int, TableSchema | None] = dict.fromkeys(old.keys() - {each.id for each in after})
         for each in after:
             if (was := old.get(each.id)) is None or replace(each, version=was.version) != was:

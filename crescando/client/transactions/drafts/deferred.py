@@ -33,13 +33,13 @@ class DeferredTables:
         """Defer a new hidden table, and return it with the id and version that it will have."""
         table = replace(hidden, id=self.unused_ids.pop(0), version=1)
         self.tables[table.id] = table
-        self._backend.defer_table(self._owner, table)
+        self._backend.drafts.defer_table(self._owner, table)
         return table
 
     def remove(self, ids: Iterable[int]) -> None:
         """Forget tables that have been created or dropped."""
         if removed := [key for key in list(ids) if self.tables.pop(key, None)]:
-            self._backend.withdraw_tables(removed)
+            self._backend.drafts.withdraw_tables(removed)
 
 
 def can_defer(table: TableSchema) -> bool:

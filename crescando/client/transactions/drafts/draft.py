@@ -297,7 +297,7 @@ class Draft:
         stored, sent = self.catalog.stored, Future[None]()
         with self._mutex:
             self.check_open()
-            staged = self._backend.stage(self._owner, fences=tuple(fences.items()), sent=sent)
+            staged = self._backend.drafts.stage(self._owner, fences=tuple(fences.items()), sent=sent)
         with self._uninterrupted():
             for key, fence in fences.items():
                 old = stored[key]
@@ -513,7 +513,7 @@ class Draft:
         tables = list(self._deferred.tables.values())
         with self._mutex:
             self.check_open()
-            staged = self._backend.stage(self._owner, deferred=tables)
+            staged = self._backend.drafts.stage(self._owner, deferred=tables)
         yield staged
         after = staged.result()
         self._deferred.remove(each.id for each in tables)
@@ -548,7 +548,7 @@ class Draft:
         with self._mutex:
             self.check_open()
             self.is_used = True
-            staged = self._backend.stage(
+            staged = self._backend.drafts.stage(
                 self._owner,
                 [(x.id, x.version) for x in locks],
                 tables,
@@ -637,7 +637,7 @@ class Draft:
             self._needs_release |= self.is_used and not self.is_closed
             self.is_closed = True
             self._deferred.remove(self._deferred.tables)
-            request = self._backend.publish(self._owner) if self._needs_release else None
+            request = self._backend.drafts.publish(self._owner) if self._needs_release else None
             self._needs_release = False  # Only now, since an interrupted call is repeated.
             return request
         return None

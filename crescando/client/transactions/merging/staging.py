@@ -95,7 +95,7 @@ class StagingArea:
             partition=table.partition,
         )
         self._is_used = True
-        catalog = change.result(change.backend.stage(self._owner, tables=[schema]))
+        catalog = change.result(change.backend.drafts.stage(self._owner, tables=[schema]))
         self._tables.append(StagingTable(change, catalog.table(name)))
         return self._tables[-1]
 
@@ -103,5 +103,5 @@ class StagingArea:
         """Drop the tables, which also ends their loads."""
         with suppress(CrescandoError):
             if self._is_used:
-                ended = self._change.backend.publish(self._owner)
+                ended = self._change.backend.drafts.publish(self._owner)
                 wait(result_steps(ended), UNLOCK_TIMEOUT_S, what="the removal of staged rows")

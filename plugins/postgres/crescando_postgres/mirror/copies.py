@@ -47,7 +47,7 @@ class _SharedDraft:
             catalog = self.link.backend.catalog.tables
             ids = sorted(catalog[each.table.name].id for each in ended if each.table.name in catalog)
             with suppress(ClosedError):
-                self.link.backend.stage(self.owner, released=ids)
+                self.link.backend.drafts.stage(self.owner, released=ids)
 
 
 def create_copies(link: Link, schemas: Sequence[TableSchema]) -> list[HiddenCopy]:
@@ -61,7 +61,7 @@ def create_copies(link: Link, schemas: Sequence[TableSchema]) -> list[HiddenCopy
     draft.live = set(copies)
     try:
         if copies:
-            link.result(link.backend.stage(draft.owner, tables=hidden))
+            link.result(link.backend.drafts.stage(draft.owner, tables=hidden))
     except BaseException:
         discard_copies(copies)
         raise
@@ -155,7 +155,7 @@ class HiddenCopy:
         link, stored = self._link, self.stored
         if added := changes.schema.columns[len(stored.columns) :]:
             widened = replace(stored, columns=stored.columns + added)
-            link.result(link.backend.stage(self.owner, tables=[widened]))
+            link.result(link.backend.drafts.stage(self.owner, tables=[widened]))
         needs_old_rows = isinstance(changes, KeyedChanges) and changes.reads_stored_rows
         with closing(Sender(link.dispatcher)) as reader:
             if needs_old_rows:

@@ -83,7 +83,7 @@ class Link:
     def discard(self, owner: int) -> None:
         """Begin to roll a draft back."""
         with suppress(ClosedError):
-            self.backend.publish(owner)
+            self.backend.drafts.publish(owner)
 
     def await_unlocked(self, ids: Container[int]) -> None:
         """Wait until no draft holds these entries. After `LOCK_WAIT_S`, such drafts cannot commit any more.
@@ -95,7 +95,7 @@ class Link:
             if (left_s := end_s - time.monotonic()) <= 0:
                 owner = self.new_draft()
                 try:
-                    self.result(self.backend.stage(owner, preempted=[each.id for each in locked]))
+                    self.result(self.backend.drafts.stage(owner, preempted=[each.id for each in locked]))
                 finally:
                     self.discard(owner)
                 return
@@ -111,7 +111,7 @@ class Link:
         self.await_unlocked(versions)
         owner = self.new_draft()
         try:
-            self.result(self.backend.stage(owner, list(versions.items()), hidden, merged=merged))
+            self.result(self.backend.drafts.stage(owner, list(versions.items()), hidden, merged=merged))
             yield owner
         except BaseException:
             self.discard(owner)
@@ -122,7 +122,7 @@ class Link:
     ) -> None:
         """Commit a draft together with writes."""
         if writes:
-            self.write(self.backend.publication(owner, tables, dropped, writes, is_mirror=True))
+            self.write(self.backend.drafts.publication(owner, tables, dropped, writes, is_mirror=True))
             self.result(self.backend.catalog.refresh())
         else:
-            self.result(self.backend.publish(owner, tables, dropped, is_mirror=True))
+            self.result(self.backend.drafts.publish(owner, tables, dropped, is_mirror=True))
