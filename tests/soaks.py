@@ -58,7 +58,7 @@ SOAKS = {
     ),
     "elastic": Soak(
         "Simulate a crash at each stage of each ring change",
-        "{python} -m crescando.testing soak-elastic --rounds {seeds}",
+        "{python} -m tests.testing.simulation.crash_matrix {seeds}",
         200,
     ),
     "elastic-seeds": Soak(

@@ -1,7 +1,7 @@
 """Run deterministic simulations.
 
-"soak" runs many seeds, "replay" prints the run of one, "shrink" finds the fewest faults under which it
-fails, and "soak-elastic" crashes a process at each step of each kind of ring change.
+"soak" runs many seeds, "replay" prints the run of one, and "shrink" finds the fewest faults under which it
+fails.
 """
 
 import argparse
@@ -17,8 +17,7 @@ from crescando.testing.harness.transcript import describe_fault, describe_trace,
 from crescando.testing.ordering.groups import GroupsScenario
 from crescando.testing.ordering.run import check_world, draw_order_faults, run_order
 from crescando.testing.ordering.world import OrderWorld
-from crescando.testing.runs import WORLDS, small_engine
-from crescando.testing.simulation.crash_matrix import soak_matrix
+from crescando.testing.runs import WORLDS
 from crescando.testing.soak import shortfalls, soak, summary
 from crescando.types import ProcessId
 
@@ -38,21 +37,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     replay_parser.add_argument("seed", type=int)
     replay_parser.add_argument("--trace", action="store_true", help="print what was learned and delivered")
     replay_parser.add_argument("--messages", action="store_true", help="print every message; ecast only")
-    matrix_parser = commands.add_parser(
-        "soak-elastic", help="crash a process at each stage of each ring change"
-    )
-    matrix_parser.add_argument("--rounds", type=_at_least_one, default=200)
-    matrix_parser.add_argument("--workers", type=_at_least_one, default=2)
     shrink_parser = add("shrink", help="find the fewest faults under which a seed fails")
     shrink_parser.add_argument("seed", type=int)
     args = parser.parse_args(arguments)
     if args.command == "soak":
         return _soak(args.world, range(args.first, args.first + args.seeds), args.workers)
-    if args.command == "soak-elastic":
-        matrix = soak_matrix(args.rounds, engine=small_engine, workers=args.workers)
-        print(matrix.table())
-        # A stage at which no process crashed is untested, so too few rounds also fail.
-        return int(bool(matrix.failing or matrix.uncovered))
     if args.command == "shrink":
         return _shrink(args.world, args.seed)
     if args.trace or args.messages:

@@ -10,7 +10,6 @@ from dataclasses import replace
 import pytest
 
 from crescando.engine.kv import KvEngine
-from crescando.testing.simulation.crash_matrix import KINDS, SPEC, Matrix, crash_points, run_round
 from crescando.testing.simulation.elastic import (
     CHANGES_MIN,
     VICTIMS,
@@ -20,6 +19,7 @@ from crescando.testing.simulation.elastic import (
 )
 from crescando.testing.simulation.stages import STEPS
 from tests.scale import full_only, scaled
+from tests.testing.simulation.crash_matrix import KINDS, SPEC, Matrix, crash_points, run_round
 from tests.testing.simulation.elastic_runs import run_elastic
 from tests.testing.simulation.runs import small_engine
 

@@ -7,10 +7,10 @@ import pytest
 
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.rubberband.keyspace import Contract, Expand, Transformation
-from crescando.testing.simulation.crash_matrix import SPEC
 from crescando.testing.simulation.elastic import ElasticCluster, check_elastic
 from crescando.testing.simulation.run import EVENTS_MAX, run_to_rest, schedule_load
 from tests.scale import scaled
+from tests.testing.simulation.crash_matrix import SPEC
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 

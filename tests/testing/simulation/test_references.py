@@ -6,11 +6,11 @@ import pytest
 
 from crescando.routing.rubberband.cover import SharingCover
 from crescando.testing.runs import WORLDS
-from crescando.testing.simulation.crash_matrix import Matrix, run_round
 from crescando.testing.simulation.elastic import VICTIMS, CrashPoint, run_elastic_seed
 from crescando.testing.simulation.references import REPLICA_CHANGES, ReferenceCluster
 from crescando.testing.simulation.stages import STEPS
 from tests.scale import full_only, quick_cases, scaled
+from tests.testing.simulation.crash_matrix import Matrix, run_round
 from tests.testing.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation

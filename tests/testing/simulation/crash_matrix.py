@@ -2,8 +2,11 @@
 
 A round simulates a cluster under load, begins a ring change, and crashes one process as soon as the change
 reaches a given step (see `stages`). One client only reads, to measure how long any row is unavailable.
+
+Usage: ``python -m tests.testing.simulation.crash_matrix ROUNDS``
 """
 
+import logging
 import random
 import sys
 import time
@@ -23,6 +26,7 @@ from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.judge import ConfigJudge
 from crescando.testing.checks.workload import KEYS
+from crescando.testing.runs import small_engine
 from crescando.testing.simulation.cluster import ClientScript
 from crescando.testing.simulation.elastic import (
     TRANSFORMATIONS,
@@ -250,3 +254,11 @@ def soak_matrix(
     print(file=progress)
     matrix.rounds.sort(key=lambda each: each.number)
     return matrix
+
+
+if __name__ == "__main__":
+    logging.disable(logging.WARNING)  # Injected faults make the simulated processes log warnings.
+    result = soak_matrix(int(sys.argv[1]), engine=small_engine)
+    print(result.table())
+    # A stage at which no process crashed is untested, so too few rounds also fail.
+    sys.exit(bool(result.failing or result.uncovered))
