@@ -57,8 +57,6 @@ def imported_by(sources):
     for name, source in sources.items():
         statements = [each for each in ast.parse(source).body if isinstance(each, ast.ImportFrom)]
         targets = {f"{each.module}.{alias.name}" for each in statements for alias in each.names}
-        if "iter_modules(__path__)" in source:
-            targets.update(each for each in sources if each.startswith(f"{name}."))
         found = {each for target in targets for each in with_parents(target) if each in sources}
         graph[name] = found - with_parents(name)
     return graph
@@ -80,7 +78,10 @@ def inverted_imports(source, packages):
     locks them in the opposite order, and one of the two fails with a deadlock error.
     """
     tree, remaining = ast.parse(source), set(packages)
-    imports = (each for each in ast.walk(tree) if isinstance(each, ast.ImportFrom))
+    # `lazy_import`, which is declared in these blocks, imports the packages first.
+    blocks = [x for x in tree.body if isinstance(x, ast.If) and ast.unparse(x.test) == "TYPE_CHECKING"]
+    declared = [each for block in blocks for each in block.body]
+    imports = (each for each in ast.walk(tree) if isinstance(each, ast.ImportFrom) and each not in declared)
     for each in imports:
         if any(each.module.startswith(f"{package}.") for package in remaining):
             yield each.module

@@ -32,6 +32,9 @@ FUNCTIONS = {
 }
 """The numbers of arguments of each function. The first argument is a stored name."""
 
+CALLS = {**FUNCTIONS, "sequence_named": (1,), "serial_sequence": (2,)}
+"""The same with two functions that resolve names which a statement computes."""
+
 _NAME_BYTES_MAX = 63
 _BITS = {DataType.INT8: 8, DataType.INT16: 16, DataType.INT32: 32}
 _STRING = r"'(?:[^']|'')*+'"

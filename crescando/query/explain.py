@@ -15,7 +15,7 @@ from crescando.expressions.binder.template import Params
 from crescando.expressions.values.columns import string_column
 from crescando.query.cut import plan_select  # noqa: F401 - the package must be imported before its modules
 from crescando.query.execute.direct import begin_directly, wait_for
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS
 from crescando.query.execute.moves import OBSERVED_MOVES, Move, moved_lines
 from crescando.query.execute.plans import EXPLAINING, PlanContext, SqlPlan, indented, measured
 from crescando.query.execute.running import StatementRun

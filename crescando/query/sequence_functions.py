@@ -19,9 +19,6 @@ from crescando.sql.tree import Node, Parsed
 FUNCTIONS_KEY = "\0sequences"
 """The parameter through which a query in DuckDB receives its `SequenceFunctions`."""
 
-_ARGUMENTS = {**sequences.FUNCTIONS, "sequence_named": (1,), "serial_sequence": (2,)}
-"""The last two resolve names that a statement computes."""
-
 _RESULTS = {
     "sequence_is_called": DataType.BOOL,
     "sequence_named": DataType.STRING,
@@ -33,7 +30,7 @@ Call = tuple[str, Sequence[Any]]
 
 def is_sequence_call(node: Node) -> bool:
     """Return whether a node calls one of these functions."""
-    return node.key == "function" and node.this in _ARGUMENTS
+    return node.key == "function" and node.this in sequences.CALLS
 
 
 def has_sequence_call(node: Node) -> bool:
@@ -43,7 +40,10 @@ def has_sequence_call(node: Node) -> bool:
 
 def routine_of(parsed: Parsed, call: Node) -> Routine:
     """Validate a call, and return its function."""
-    if len(call.expressions) not in _ARGUMENTS[call.this] or len(list(filter(None, call.args.values()))) > 2:
+    if (
+        len(call.expressions) not in sequences.CALLS[call.this]
+        or len(list(filter(None, call.args.values()))) > 2
+    ):
         raise parsed.error(call, f"wrong arguments for {call.this}()", "42883")
     return _ROUTINES[call.this]
 
@@ -55,7 +55,7 @@ def _routine(name: str) -> Routine:
     return Routine(name, _RESULTS.get(name, DataType.INT64), body, is_volatile=True)
 
 
-_ROUTINES = {name: _routine(name) for name in _ARGUMENTS}
+_ROUTINES = {name: _routine(name) for name in sequences.CALLS}
 
 
 class SequenceFunctions:

@@ -57,12 +57,20 @@ _REWRITES_BELOW = _if_changed(lambda query: [each.root for each in walk.queries(
 _BY_SUBJECT = {plan.Query: _REWRITES, plan.Subquery: _REWRITES_SUBQUERY}
 
 
+REWRITES = [each for when in rules.Pass for each in rules.rules_of(when)]
+
+
+def by_pass(listed):
+    """Return a replacement of `rules_of` that has only some rules."""
+    return lambda when: [each for each in listed if each.when is when]
+
+
 def name_of(rule):
     return f"{rule.function.__module__.rpartition('.')[2]}.{rule.name}"
 
 
 _OBSERVED_DIRECTLY = {
-    **{name_of(each): _BY_SUBJECT.get(each.subject, _REPLACES) for each in rules.RULES},
+    **{name_of(each): _BY_SUBJECT.get(each.subject, _REPLACES) for each in REWRITES},
     "branches.skip_branches_beyond_limit": _REWRITES,
     "first_rows.rows_wanted": _RETURNS,
     "flattening._remove_nested_joins": _REWRITES,
@@ -130,6 +138,7 @@ def counting_rules(counts):
 
     import_all("crescando.query.")
     modules = [each for name, each in sys.modules.items() if name.startswith("crescando.query.")]
+    listed = REWRITES
     with ExitStack() as stack:
         for name, (path, observed) in sorted(RULES.items()):
             counts[name] += 0
@@ -139,6 +148,6 @@ def counting_rules(counts):
             counted = counting(name, rule, observed)
             for holder in {owner, *(each for each in modules if vars(each).get(attribute) is rule)}:
                 stack.enter_context(patch.object(holder, attribute, counted))
-            listed = [x._replace(function=counted) if x.function is rule else x for x in rules.RULES]
-            stack.enter_context(patch.object(rules, "RULES", listed))
+            listed = [x._replace(function=counted) if x.function is rule else x for x in listed]
+        stack.enter_context(patch.object(rules, "rules_of", by_pass(listed)))
         yield

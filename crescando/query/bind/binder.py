@@ -15,10 +15,8 @@ from crescando.query.bind.expansion import ViewCatalog, opened, visible_names
 from crescando.query.bind.expressions import ExpressionBinder, NodeLocation, Use, session_key
 from crescando.query.bind.scope import Names, NameScope, find_field
 from crescando.query.bind.translate import check_args, label_of, name_of, named_table
-from crescando.query.extras import has_duckdb
 from crescando.query.logical import walk
 from crescando.query.logical.errors import check_width, too_deep
-from crescando.query.logical.grouping import determined_fields
 from crescando.query.logical.plan import (
     COMMA,
     CommonTable,
@@ -50,10 +48,14 @@ from crescando.sql.aggregates import aggregate_of
 from crescando.sql.tree import SET_OPERATIONS, Node, Parsed, RowLock
 
 if TYPE_CHECKING:
+    from crescando.query.extras import has_duckdb
     from crescando.query.logical.given_rows import query_of
+    from crescando.query.logical.grouping import determined_fields
     from crescando.query.logical.locks import place_clauses
 else:
+    lazy_import(globals(), "crescando.query.extras", "has_duckdb")
     lazy_import(globals(), "crescando.query.logical.given_rows", "query_of")
+    lazy_import(globals(), "crescando.query.logical.grouping", "determined_fields")
     lazy_import(globals(), "crescando.query.logical.locks", "place_clauses")
 
 GIVEN_ROWS = "given rows"

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
+from crescando.catalog import sequences
 from crescando.common.lazy import lazy_import
 from crescando.errors import NotSupportedError, SqlError, counted
 from crescando.expressions.draws import DRAWS
@@ -30,8 +31,10 @@ from crescando.sql.tree import COMPARISONS, GROUPINGS, ONE_VALUE, QUERIES, Node,
 
 if TYPE_CHECKING:
     from crescando.query.bind.refusals import routine_refusal, sequence_refusal
+    from crescando.query.sequence_functions import routine_of
 else:
     lazy_import(globals(), "crescando.query.bind.refusals", "routine_refusal", "sequence_refusal")
+    lazy_import(globals(), "crescando.query.sequence_functions", "routine_of")
 
 _CLAUSES = ("over", "filter", "within")
 _HINTS = {"min": "; use least() for several", "max": "; use greatest() for several"}
@@ -230,9 +233,7 @@ class ExpressionBinder(StatementTranslator):
             raise self._error(node, f"wrong number of arguments for {name}()", "42883")
         if name == ARRAY_OF_ROWS:
             return self._subquery("ARRAY", node.expressions[0])
-        from crescando.query.sequence_functions import is_sequence_call, routine_of
-
-        if is_sequence_call(node):
+        if node.key == "function" and node.this in sequences.CALLS:
             routine, arguments = routine_of(self.parsed, node), self.listed(node.expressions)
             call = Invocation(name, arguments, routine, call_site=node.start, refusal=sequence_refusal(node))
             return self._reference(call, node)

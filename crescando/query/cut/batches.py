@@ -14,7 +14,7 @@ from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.query.cut.fragments import Read
 from crescando.query.execute.direct import wait_for
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.rounds import JoinStatement
 from crescando.query.execute.joins.scheduler import JoinScheduler

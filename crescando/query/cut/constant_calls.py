@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from crescando.errors import CrescandoError
 from crescando.expressions.expression import Expr, Placeholder, identity_of
 from crescando.query.cut.remainder import Remainder
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk

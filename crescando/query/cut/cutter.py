@@ -10,7 +10,7 @@ from crescando.expressions.expression import Expr, Literal
 from crescando.expressions.parameters import UNBOUND
 from crescando.query.cut.fragments import Fragment, read_of, reduces
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import used_tables

@@ -11,7 +11,8 @@ from crescando.compute.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import StatementError
 from crescando.query.execute.joins.binding import ASSUMED_ROWS, JoinTemplate
 from crescando.query.execute.joins.columns import tables_of
-from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
+from crescando.query.execute.joins.query import JoinQuery
 from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.merging import Select
 from crescando.query.execute.plans import ParamValues, PlanContext

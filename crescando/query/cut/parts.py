@@ -15,7 +15,7 @@ from crescando.query.cut.restrictions import KeyFilter, KeyForm, Restriction, fi
 from crescando.query.cut.unions import union_sources
 from crescando.query.execute.analytic.tables import used_columns
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.plans import ParamValues, PlanContext
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries

@@ -24,7 +24,7 @@ from crescando.query.cut.remainder import Answers
 from crescando.query.cut.schedule import Schedule
 from crescando.query.execute.analytic.extracts import copy_warnings
 from crescando.query.execute.direct import DECLINED
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import DirectReads, ParamValues, PlanContext, SqlPlan, measured, reason_of
 from crescando.query.execute.query_handle import n_rows_of

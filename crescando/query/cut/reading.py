@@ -21,8 +21,7 @@ from crescando.query.cut.batches import BoundRead, read_batch
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.restrictions import Restriction, with_buckets
 from crescando.query.cut.schedule import Schedule
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS, UnshareableError
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan

@@ -9,7 +9,7 @@ from crescando.query.cut.estimates import Estimate, Estimator
 from crescando.query.cut.parts import Parts
 from crescando.query.cut.restrictions import KeyFilter, Restriction
 from crescando.query.execute.joins.binding import ASSUMED_ROWS
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.transfer import LIFETIME_S, SMALL_ROWS, Transfer, is_surprise

@@ -13,9 +13,10 @@ from crescando.expressions.binder.template import Params
 from crescando.query.cut.plan import CutPlan
 from crescando.query.execute.direct import DECLINED
 from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS, UnshareableError
 from crescando.query.execute.joins.local import LocalJoin
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS, join_lines, planned
-from crescando.query.execute.joins.query import JoinQuery, UnshareableError
+from crescando.query.execute.joins.plan import join_lines, planned
+from crescando.query.execute.joins.query import JoinQuery
 from crescando.query.execute.joins.rounds import JoinStatement
 from crescando.query.execute.joins.scheduler import JoinScheduler
 from crescando.query.execute.plans import DirectReads, PlanContext, SqlPlan, indented, reason_of

@@ -15,7 +15,7 @@ from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, block
 from crescando.errors import ReadCancelledError
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS
 from crescando.query.execute.plans import DirectReads, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.roles.protocol.requests import ReadOutcome

@@ -30,7 +30,6 @@ from crescando.query.execute.running import StatementRun
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import count_uses, evaluated_queries, standalone, used_tables
 from crescando.query.logical.volatility import has_effect, is_effect, uses_sequence
-from crescando.query.typer import Typing
 from crescando.schema import ColumnDef, DataType
 
 if TYPE_CHECKING:
@@ -40,11 +39,13 @@ if TYPE_CHECKING:
     from crescando.query.rewrite import postponement
     from crescando.query.sequence_functions import Call as SequenceCall
     from crescando.query.sequence_functions import SequenceFunctions
+    from crescando.query.typer import Typing
 else:
     lazy_import(globals(), "crescando.query.execute", "one_state")
     lazy_import(globals(), "crescando.query.logical.determinism", "is_deterministic")
     lazy_import(globals(), "crescando.query.logical.given_rows", "first_row_of", "materialized")
     lazy_import(globals(), "crescando.query.rewrite", "postponement")
+    lazy_import(globals(), "crescando.query.typer", "Typing")
 
 Planner = Callable[[plan.Query], SqlPlan]
 

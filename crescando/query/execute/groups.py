@@ -32,16 +32,18 @@ from crescando.expressions.values.columns import take
 from crescando.expressions.values.spellings import canonical_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
-from crescando.query.logical.laziness import may_fail
-from crescando.query.logical.tie_breakers import is_costly_key
 from crescando.roles.protocol.requests import GroupsPage, ReadOutcome, ResultPage
 from crescando.roles.protocol.result_block import TupleBlock
 from crescando.schema import DataType
 
 if TYPE_CHECKING:
     from crescando.query.execute.late_sort_keys import sort_column
+    from crescando.query.logical import laziness
+    from crescando.query.logical.tie_breakers import is_costly_key
 else:
     lazy_import(globals(), "crescando.query.execute.late_sort_keys", "sort_column")
+    lazy_import(globals(), "crescando.query.logical", "laziness")
+    lazy_import(globals(), "crescando.query.logical.tie_breakers", "is_costly_key")
 
 _CLAUSE = "SELECT, HAVING or ORDER BY"
 
@@ -82,7 +84,7 @@ class GroupClauses:
             for key in each.sort_keys(self._as_output(self._over_groups(each.term, select)))
         ]
         self.is_distinct = select.is_distinct and select.is_grouped
-        self._has_late_outputs = select.has_late_outputs and any(map(may_fail, self.outputs))
+        self._has_late_outputs = select.has_late_outputs and any(map(laziness.may_fail, self.outputs))
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
         self._inputs = [*self.keys, *self.aggregates]
@@ -173,7 +175,7 @@ class GroupClauses:
         wanted = WantedGroups(self.having)
         if has_limit:
             # The keys break ties. Outputs come last only so that storage notices their errors.
-            last = [*map(ColumnName, self.keys), *filter(may_fail, self.outputs)]
+            last = [*map(ColumnName, self.keys), *filter(laziness.may_fail, self.outputs)]
             wanted = WantedGroups(self.having, (*self.order, *((each, False) for each in last)), limit)
         indexes = {name: ColumnName(str(at)) for at, name in enumerate(self._inputs)}
         return wanted.converted(lambda term: with_columns(term, lambda column: indexes[column.name]))

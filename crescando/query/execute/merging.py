@@ -17,14 +17,15 @@ from crescando.expressions.expression import (
     references,
 )
 from crescando.query.logical import plan, walk
-from crescando.query.logical.laziness import indexed_columns, may_fail
 from crescando.query.logical.obstacles import fraction_of
 from crescando.schema import TableSchema
 
 if TYPE_CHECKING:
     from crescando.query.execute.statistics import statistic
+    from crescando.query.logical.laziness import indexed_columns, may_fail
 else:
     lazy_import(globals(), "crescando.query.execute.statistics", "statistic")
+    lazy_import(globals(), "crescando.query.logical.laziness", "indexed_columns", "may_fail")
 
 AGGREGATE_PREFIX = "aggregate_"
 """Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""

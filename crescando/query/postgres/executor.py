@@ -39,8 +39,6 @@ from crescando.query.execute.plans import PlanContext
 from crescando.query.execute.running import COMPLETED, PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.executor import Executor
 from crescando.query.postgres.clocks import Clocks, SetClock, parse_setting
-from crescando.query.postgres.handles import Answered, SentWrite, Submitted, TranslatedHandle, driven
-from crescando.query.postgres.markers import Numbered, numbered
 from crescando.query.postgres.parameters import Explain, Parameters
 from crescando.query.postgres.quotes import requoted
 from crescando.query.postgres.repeated import Repeated, key_of, may_repeat, takes_values
@@ -72,14 +70,26 @@ if TYPE_CHECKING:
     from crescando.query.describe import ParameterTypes, given_types
     from crescando.query.description import Description
     from crescando.query.postgres.errors import classified
+    from crescando.query.postgres.handles import Answered, SentWrite, Submitted, TranslatedHandle, driven
     from crescando.query.postgres.in_transaction import TransactionStatement
+    from crescando.query.postgres.markers import Numbered, numbered
     from crescando.query.postgres.settings import Setting
     from crescando.sql.postgres.diagnosis import Diagnosis
 else:
     lazy_import(globals(), "crescando.query.describe", "given_types")
     lazy_import(globals(), "crescando.query.description", "Description")
     lazy_import(globals(), "crescando.query.postgres.errors", "classified")
+    lazy_import(
+        globals(),
+        "crescando.query.postgres.handles",
+        "Answered",
+        "SentWrite",
+        "Submitted",
+        "TranslatedHandle",
+        "driven",
+    )
     lazy_import(globals(), "crescando.query.postgres.in_transaction", "TransactionStatement")
+    lazy_import(globals(), "crescando.query.postgres.markers", "numbered")
     lazy_import(globals(), "crescando.query.postgres.settings", "Setting")
     lazy_import(globals(), "crescando.sql.postgres.diagnosis", "Diagnosis")
 

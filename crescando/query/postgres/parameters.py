@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,13 +12,20 @@ from crescando.catalog.datatypes.array_literals import lower_bound, mapped, mult
 from crescando.catalog.datatypes.documents import Document
 from crescando.catalog.datatypes.elements import to_string
 from crescando.common.dates import dt
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
-from crescando.query.postgres.markers import numbered
 from crescando.sql.constant import AssumedUtc, UuidString, is_list, normalise, physical, series_values
-from crescando.sql.postgres import inputs, oids
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import oid_of
+
+if TYPE_CHECKING:
+    from crescando.query.postgres.markers import numbered
+    from crescando.sql.postgres import inputs
+else:
+    lazy_import(globals(), "crescando.query.postgres.markers", "numbered")
+    lazy_import(globals(), "crescando.sql.postgres", "inputs")
 
 Explain = Callable[[PostgresError, int], None]
 """Adds the context to the error of a parameter, given its index."""

@@ -2,14 +2,20 @@
 
 import re
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
-from crescando.query.postgres.markers import numbered
 from crescando.query.runner.plan_cache import CACHED_LENGTH_MAX
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import scan
 from crescando.sql.lexicon import BRACKETED
 from crescando.sql.postgres.statements import check_syntax
+
+if TYPE_CHECKING:
+    from crescando.query.postgres.markers import numbered
+else:
+    lazy_import(globals(), "crescando.query.postgres.markers", "numbered")
 
 
 def requoted(text: str) -> str:

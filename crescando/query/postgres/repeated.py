@@ -2,18 +2,23 @@
 
 from asyncio import _get_running_loop
 from collections.abc import Hashable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.common.lazy import lazy_import
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.sql.clock import CLOCK, Clock
-from crescando.sql.postgres import inputs
 from crescando.sql.postgres.statements import Translated
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import inputs
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "inputs")
 
 
 def key_of(text: str, parameters: Parameters) -> Hashable:

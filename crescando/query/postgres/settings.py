@@ -11,7 +11,7 @@ from crescando.query.postgres.timeouts import TIMEOUTS, SetTimeout, timeout_of
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.ignored_settings import require_harmless
 from crescando.sql.parser.cursor import Cursor
-from crescando.sql.postgres.reader import PostgresParser
+from crescando.sql.postgres.ddl_reader import DdlParser
 from crescando.sql.postgres.settings import SERVER_VERSION, SERVER_VERSION_NUMBER, format_duration
 from crescando.sql.tree import Parsed
 from crescando.types import Position
@@ -41,7 +41,7 @@ class Setting(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Setting | None:
         """Return the command, or None for RESET or SHOW of another setting."""
-        parser = PostgresParser(text)
+        parser = DdlParser(text)
         verb = parser.accept("set local", "set session", "set", "reset", "show")
         if verb == "show" and (name := parser.accept(*_SPELLINGS, *_CONSTANTS, *TIMEOUTS, _ISOLATION)):
             setting = cls(shown=_SPELLINGS.get(name, name))

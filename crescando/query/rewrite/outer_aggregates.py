@@ -1,12 +1,27 @@
 """Computes the aggregates that a subquery takes from its enclosing query, before that subquery runs."""
 
+from typing import TYPE_CHECKING
+
+from crescando.common.lazy import lazy_import
 from crescando.expressions.expression import Expr, identity_of
 from crescando.query.logical import plan, walk
 from crescando.query.logical.copying import PlanCopier
 from crescando.query.logical.features import PLAIN_SELECT, has_only_at_any_depth
-from crescando.query.logical.grouping import determined_fields
-from crescando.query.logical.regularity import belongs_outside, has_outer_aggregate, is_regular
-from crescando.query.logical.substitution import refresh
+
+if TYPE_CHECKING:
+    from crescando.query.logical.grouping import determined_fields
+    from crescando.query.logical.regularity import belongs_outside, has_outer_aggregate, is_regular
+    from crescando.query.logical.substitution import refresh
+else:
+    lazy_import(globals(), "crescando.query.logical.grouping", "determined_fields")
+    lazy_import(
+        globals(),
+        "crescando.query.logical.regularity",
+        "belongs_outside",
+        "has_outer_aggregate",
+        "is_regular",
+    )
+    lazy_import(globals(), "crescando.query.logical.substitution", "refresh")
 
 
 def group_before_subqueries(query: plan.Query, _: object) -> None:

@@ -7,40 +7,50 @@ To add a rule:
    rule for a `Query` also receives the `Typing`, and calls ``query.rewrite(root)``.
 2. End its docstring with ``Before:`` and ``After:``, each followed by a query on the tables of
    ``tests/query/conftest.py``.
-3. Add it to `RULES`, with its pass and the class of its subject.
+3. Add it to `rules_of`, with its pass and the class of its subject.
 4. Run ``python -m tests.query.plans``, review the changes of ``plans.txt``, and run the tests in
    ``tests/query/plans`` and ``tests/query/rewrite``. They check that the rule changes the plan of its
    example, but no type or result.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from enum import Enum, auto
-from functools import partial
-from typing import Any, NamedTuple, get_args
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
+from crescando.common.lazy import lazy_import
 from crescando.errors import StatementError
 from crescando.expressions.parameters import Value
 from crescando.query.logical import plan, walk
 from crescando.query.logical.building import evaluated_queries
 from crescando.query.logical.features import ORDINARY_SELECT, has_only
 from crescando.query.logical.obstacles import obstacle_to_cut
-from crescando.query.logical.regularity import is_regular
-from crescando.query.logical.substitution import refresh
-from crescando.query.rewrite import (
-    anti_joins,
-    completion,
-    flattening,
-    join_conditions,
-    normalize,
-    outer_aggregates,
-    pruning,
-    pushdown,
-    readers,
-)
-from crescando.query.typer import Typing
-from crescando.query.typer.operators import GenericTyping
+from crescando.query.rewrite import join_conditions, normalize, outer_aggregates
+
+if TYPE_CHECKING:
+    from crescando.query.logical.regularity import is_regular
+    from crescando.query.logical.substitution import refresh
+    from crescando.query.rewrite import anti_joins, completion, flattening, pruning, pushdown, readers
+    from crescando.query.typer import Typing
+    from crescando.query.typer.operators import GenericTyping
+else:
+    lazy_import(globals(), "crescando.query.logical.regularity", "is_regular")
+    lazy_import(globals(), "crescando.query.logical.substitution", "refresh")
+    lazy_import(
+        globals(),
+        "crescando.query.rewrite",
+        "anti_joins",
+        "completion",
+        "flattening",
+        "pruning",
+        "pushdown",
+        "readers",
+    )
+    lazy_import(globals(), "crescando.query.typer.operators", "GenericTyping")
 
 
 class Pass(Enum):
@@ -73,33 +83,41 @@ class Rule(NamedTuple):
         return self.function.__name__
 
 
-RULES = [
-    Rule(Pass.FORMS, normalize.remove_parentheses, plan.Subquery),
-    Rule(Pass.FORMS, normalize.drop_clauses_of_tests, plan.Subquery),
-    Rule(Pass.FORMS, normalize.drop_constants_of_exists, plan.Subquery),
-    Rule(Pass.FORMS, normalize.lower_boolean_aggregates, plan.Aggregation),
-    Rule(Pass.FORMS, normalize.skip_nested_scans, plan.SubqueryScan),
-    Rule(Pass.FORMS, normalize.flip_joins, plan.Join),
-    Rule(Pass.FORMS, normalize.drop_null_matches, plan.Join),
-    Rule(Pass.FORMS, normalize.spell_memberships, plan.Filter),
-    Rule(Pass.FORMS, normalize.fold_subqueries_without_tables, plan.Filter),
-    Rule(Pass.FORMS, normalize.spell_elements, plan.Filter | plan.Join),
-    Rule(Pass.FORMS, normalize.drop_order_below_groups, plan.GroupBy),
-    Rule(Pass.FORMS, join_conditions.make_joins_inner, plan.Unary),
-    Rule(Pass.FORMS, join_conditions.copy_constants_across_joins, plan.Unary),
-    Rule(Pass.FORMS, outer_aggregates.group_before_subqueries),
-    Rule(Pass.OUTWARDS, completion.add_select_list),
-    Rule(Pass.OUTWARDS, completion.add_determined_keys),
-    Rule(Pass.OUTWARDS, flattening.flatten, needs_select=True),
-    Rule(Pass.INWARDS, join_conditions.make_joins_inner, plan.Unary, needs_select=True),
-    Rule(Pass.INWARDS, join_conditions.copy_constants_across_joins, plan.Unary, needs_select=True),
-    Rule(Pass.INWARDS, anti_joins.make_anti_joins, needs_select=True),
-    Rule(Pass.INWARDS, pushdown.push_filters, needs_select=True),
-    Rule(Pass.ROOT, pruning.prune),
-    Rule(Pass.ROOT, readers.merge_readers),
-]
+@cache
+def rules_of(when: Pass) -> list[Rule]:
+    """Return the rules of a pass in their order. A query that is not cut needs only those of the first."""
+    if when is Pass.FORMS:
+        return [
+            Rule(Pass.FORMS, normalize.remove_parentheses, plan.Subquery),
+            Rule(Pass.FORMS, normalize.drop_clauses_of_tests, plan.Subquery),
+            Rule(Pass.FORMS, normalize.drop_constants_of_exists, plan.Subquery),
+            Rule(Pass.FORMS, normalize.lower_boolean_aggregates, plan.Aggregation),
+            Rule(Pass.FORMS, normalize.skip_nested_scans, plan.SubqueryScan),
+            Rule(Pass.FORMS, normalize.flip_joins, plan.Join),
+            Rule(Pass.FORMS, normalize.drop_null_matches, plan.Join),
+            Rule(Pass.FORMS, normalize.spell_memberships, plan.Filter),
+            Rule(Pass.FORMS, normalize.fold_subqueries_without_tables, plan.Filter),
+            Rule(Pass.FORMS, normalize.spell_elements, plan.Filter | plan.Join),
+            Rule(Pass.FORMS, normalize.drop_order_below_groups, plan.GroupBy),
+            Rule(Pass.FORMS, join_conditions.make_joins_inner, plan.Unary),
+            Rule(Pass.FORMS, join_conditions.copy_constants_across_joins, plan.Unary),
+            Rule(Pass.FORMS, outer_aggregates.group_before_subqueries),
+        ]
+    typed = [
+        Rule(Pass.OUTWARDS, completion.add_select_list),
+        Rule(Pass.OUTWARDS, completion.add_determined_keys),
+        Rule(Pass.OUTWARDS, flattening.flatten, needs_select=True),
+        Rule(Pass.INWARDS, join_conditions.make_joins_inner, plan.Unary, needs_select=True),
+        Rule(Pass.INWARDS, join_conditions.copy_constants_across_joins, plan.Unary, needs_select=True),
+        Rule(Pass.INWARDS, anti_joins.make_anti_joins, needs_select=True),
+        Rule(Pass.INWARDS, pushdown.push_filters, needs_select=True),
+        Rule(Pass.ROOT, pruning.prune),
+        Rule(Pass.ROOT, readers.merge_readers),
+    ]
+    return [each for each in typed if each.when is when]
 
-Observer = Callable[[Rule, plan.Query, Typing | None, Callable[[], None]], None]
+
+type Observer = Callable[[Rule, plan.Query, Typing | None, Callable[[], None]], None]
 """Receives a rule, the whole plan, its types if it has any, and the function that applies the rule."""
 
 OBSERVER: ContextVar[Observer | None] = ContextVar("observer of rules", default=None)
@@ -157,7 +175,7 @@ def for_any_parameters(query: plan.Query) -> Rewritten | None:
 
 
 def _run(when: Pass, root: plan.Query, queries: Sequence[plan.Query], typing: Typing | None) -> None:
-    rules, observer = [each for each in RULES if each.when is when], OBSERVER.get()
+    rules, observer = rules_of(when), OBSERVER.get()
     for query in queries:
         if when is Pass.OUTWARDS:
             refresh(query)  # Its subqueries have changed.

@@ -23,8 +23,6 @@ from crescando.query.logical.features import (
     Feature,
     has_only,
 )
-from crescando.query.logical.grouping import determined_fields
-from crescando.query.logical.laziness import argument_guards, is_sorted_by_index
 from crescando.query.logical.volatility import (
     are_volatile,
     call_identity,
@@ -34,8 +32,12 @@ from crescando.query.logical.volatility import (
 )
 
 if TYPE_CHECKING:
+    from crescando.query.logical.grouping import determined_fields
+    from crescando.query.logical.laziness import argument_guards, is_sorted_by_index
     from crescando.query.rewrite.branches import skip_branches_beyond_limit
 else:
+    lazy_import(globals(), "crescando.query.logical.grouping", "determined_fields")
+    lazy_import(globals(), "crescando.query.logical.laziness", "argument_guards", "is_sorted_by_index")
     lazy_import(globals(), "crescando.query.rewrite.branches", "skip_branches_beyond_limit")
 
 _VOLATILE = frozenset({*DRAWS, "nextval"})

@@ -20,8 +20,7 @@ from crescando.client.execution.handles import read_together
 from crescando.client.futures.waiting import wait
 from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.expressions.binder.template import Params
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS, UnshareableError
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.query.for_update.query import LockingQuery

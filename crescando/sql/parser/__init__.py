@@ -1,7 +1,8 @@
 """The parser. `parse` reads a query in the store's grammar, and `postgres.reader` a statement of a user.
 
 It descends recursively, in layers. `cursor`, `expressions`, `calls` and `queries` serve both grammars. Only
-PostgreSQL's has `writes` and `merges`, and for DDL `storage`, `elements`, `alterations` and `definitions`.
+PostgreSQL's has `writes` and `merges`, and for DDL `storage`, `elements`, `alterations` and `definitions`,
+which `postgres.ddl_reader` adds.
 """
 
 from crescando.catalog.constraints import quoted

@@ -13,12 +13,11 @@ from crescando.compute.functions import plugins
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import functions, locales, meanings, overloads, rules, values
+from crescando.sql.postgres import functions, locales, meanings, rules, values
 from crescando.sql.postgres.bound_values import resolved
 from crescando.sql.postgres.expressions import without_text_cast
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.overloads import missing
-from crescando.sql.postgres.sets import as_value, unnested
+from crescando.sql.postgres.shared_draws import SEQUENCE_FUNCTIONS, SERIAL_SEQUENCE
 from crescando.sql.postgres.source_calls import SourceCalls
 from crescando.sql.postgres.system import ClientFunction, needs_server
 from crescando.sql.postgres.types import (
@@ -37,16 +36,27 @@ from crescando.sql.postgres.values import Value, converted, required, scalar
 from crescando.sql.tree import BUILT_IN, Node, binary, function, literal
 
 if TYPE_CHECKING:
-    from crescando.sql.postgres import arrays, branches, sequences, supplements, variadic
+    from crescando.sql.postgres import arrays, branches, overloads, sequences, supplements, variadic
     from crescando.sql.postgres.families import datetimes, intervals
     from crescando.sql.postgres.json_groups import equality_key
+    from crescando.sql.postgres.overloads import missing
+    from crescando.sql.postgres.sets import as_value, unnested
     from crescando.sql.postgres.settings import version_string
 else:
     lazy_import(
-        globals(), "crescando.sql.postgres", "arrays", "branches", "sequences", "supplements", "variadic"
+        globals(),
+        "crescando.sql.postgres",
+        "arrays",
+        "branches",
+        "overloads",
+        "sequences",
+        "supplements",
+        "variadic",
     )
     lazy_import(globals(), "crescando.sql.postgres.families", "datetimes", "intervals")
     lazy_import(globals(), "crescando.sql.postgres.json_groups", "equality_key")
+    lazy_import(globals(), "crescando.sql.postgres.overloads", "missing")
+    lazy_import(globals(), "crescando.sql.postgres.sets", "as_value", "unnested")
     lazy_import(globals(), "crescando.sql.postgres.settings", "version_string")
 
 _OF_SERVER = re.compile(r"pg_.*|current_.*|(?:session_)?user|version|set_config")
@@ -85,7 +95,7 @@ class CallBinder(SourceCalls, ABC):
             return replace(time, name=name)
         if expression := _abbreviated(node):
             return replace(self._bound(expression), name=name, is_name_weak=False)
-        if name in sequences.NAMES or (name == sequences.SERIAL_SEQUENCE and not self.system):
+        if name in SEQUENCE_FUNCTIONS or (name == SERIAL_SEQUENCE and not self.system):
             _check_plain(node)
             return sequences.bind_call(self, node)
         if not (functions.is_known(name) or supplements.is_known(name)):
@@ -95,7 +105,7 @@ class CallBinder(SourceCalls, ABC):
                 self._operands.append(known)  # It stands for the arguments, whose collation it has.
                 return known
             if sets := self.sets(node):
-                rows = list(map(unnested, sets))
+                rows = [unnested(each) for each in sets]
                 if len(rows) > 1 and not rows[0].name:
                     raise _missing(node)
                 return as_value(name, rows)
@@ -268,7 +278,7 @@ class CallBinder(SourceCalls, ABC):
         if clauses and not is_built:
             raise PostgresError("42809", f"{name} is not an aggregate function")
         if self.collation and name in ("to_char", "to_number"):
-            value = locales.localized(value, arguments[1], locales.source_formats(self.schemas))
+            value = locales.with_formats(value, arguments[1], locales.source_formats(self.schemas))
         shown = "" if name.startswith("is json") else name.partition(" ")[0]  # See `parser.sql_json`.
         return replace(value, name=shown, is_name_weak=False, literal=None)
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from crescando.common.lazy import lazy_import
 from crescando.compute.functions import OVERLOADS
 from crescando.sql.aggregates import SIGNATURES
-from crescando.sql.postgres import meanings, numerics, operators, overloads, rules
+from crescando.sql.postgres import meanings, numerics, operators, rules
 from crescando.sql.postgres.rules import Call
 from crescando.sql.postgres.types import (
     FLOAT4,
@@ -36,9 +36,9 @@ from crescando.sql.postgres.values import (
 from crescando.sql.tree import Node, binary, connected, function, literal
 
 if TYPE_CHECKING:
-    from crescando.sql.postgres import supplements
+    from crescando.sql.postgres import overloads, supplements
 else:
-    lazy_import(globals(), "crescando.sql.postgres", "supplements")
+    lazy_import(globals(), "crescando.sql.postgres", "overloads", "supplements")
 
 _ALIASES = {
     "ceiling": "ceil",

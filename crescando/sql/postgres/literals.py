@@ -13,16 +13,19 @@ from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import INT64_MAX, Numeral
 from crescando.sql.lexicon import STRING
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.inputs.invalid import out_of_range
-from crescando.sql.postgres.inputs.numbers import parse_numeric
 from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
 
 if TYPE_CHECKING:
     from crescando.sql.postgres import zones
+    from crescando.sql.postgres.inputs import parser
+    from crescando.sql.postgres.inputs.invalid import out_of_range
+    from crescando.sql.postgres.inputs.numbers import parse_numeric
 else:
     lazy_import(globals(), "crescando.sql.postgres", "zones")
+    lazy_import(globals(), "crescando.sql.postgres.inputs", "parser")
+    lazy_import(globals(), "crescando.sql.postgres.inputs.invalid", "out_of_range")
+    lazy_import(globals(), "crescando.sql.postgres.inputs.numbers", "parse_numeric")
 
 
 def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:

@@ -15,7 +15,6 @@ from crescando.catalog.source_objects import Caveats
 from crescando.catalog.sources import DOMAINS_SETTING, FORMATS_SETTING, settings_of, source_settings, unmarked
 from crescando.catalog.user_types import TYPE_ENTRY
 from crescando.common.lazy import lazy_import
-from crescando.compute.functions.localized import OF_NUMBERS, OF_TIMES
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema, sources_of
 from crescando.sql.dialects import SYSTEM_SCHEMAS
@@ -28,9 +27,9 @@ from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, function, literal
 
 if TYPE_CHECKING:
-    from crescando.compute.functions import formatting
+    from crescando.compute.functions import formatting, localized
 else:
-    lazy_import(globals(), "crescando.compute.functions", "formatting")
+    lazy_import(globals(), "crescando.compute.functions", "formatting", "localized")
 
 _SYMBOLS, _NAMES = re.compile("(?i)[LDG]"), re.compile("TM|tm")
 
@@ -134,12 +133,12 @@ def _has_keys(keys: re.Pattern[str], pattern: str) -> bool:
     return keys.search(pattern) is not None
 
 
-def localized(call: Value, pattern: Value, formats: Formats) -> Value:
+def with_formats(call: Value, pattern: Value, formats: Formats) -> Value:
     """Pass the formats to a call of ``to_char`` or ``to_number``, if its pattern can need them."""
     operator = call.node.this
-    if operator in OF_NUMBERS:
+    if operator in localized.OF_NUMBERS:
         needed, keys = replace(formats, names=()), _SYMBOLS
-    elif operator in OF_TIMES:
+    elif operator in localized.OF_TIMES:
         needed, keys = Formats(names=formats.names), _NAMES
     else:
         return call

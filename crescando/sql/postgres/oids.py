@@ -1,6 +1,6 @@
 """The object identifiers, names and sizes of PostgreSQL's built-in types."""
 
-from crescando.catalog import user_types
+from crescando.catalog import datatypes, user_types
 from crescando.catalog.datatypes import POSTGRES
 from crescando.catalog.datatypes.registry import PostgresType
 
@@ -13,6 +13,11 @@ REGPROCEDURE = 2202
 
 HEADER = 4
 """What PostgreSQL adds to a length or a precision to make a type modifier."""
+
+DESCRIBED = {
+    each.postgres[0].oid: kind for kind, each in datatypes.TYPES.items() if each.parse and not each.element
+}
+"""The types whose descriptor supplies their input and output, unless PostgreSQL has functions of its own."""
 
 _WITHOUT_COLUMNS = (
     PostgresType("oid", OID, 1028, 4, "number", "oid"),

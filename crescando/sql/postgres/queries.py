@@ -28,6 +28,7 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
+from crescando.sql.postgres.shared_draws import SEQUENCE_FUNCTIONS
 from crescando.sql.postgres.sources import Sources, group_items, has_late_sets, renamed
 from crescando.sql.postgres.stages import (
     has_aggregate,
@@ -61,13 +62,13 @@ from crescando.sql.tree import (
 )
 
 if TYPE_CHECKING:
-    from crescando.sql.postgres import json_groups, rows, sequences
+    from crescando.sql.postgres import json_groups, rows
     from crescando.sql.postgres.presence import with_presence
     from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
     from crescando.sql.postgres.source_domains import common_domain
     from crescando.sql.postgres.traversal import Traversal
 else:
-    lazy_import(globals(), "crescando.sql.postgres", "json_groups", "rows", "sequences")
+    lazy_import(globals(), "crescando.sql.postgres", "json_groups", "rows")
     lazy_import(globals(), "crescando.sql.postgres.presence", "with_presence")
     lazy_import(globals(), "crescando.sql.postgres.recursion", "in_dependency_order", "recursive_union")
     lazy_import(globals(), "crescando.sql.postgres.source_domains", "common_domain")
@@ -584,7 +585,7 @@ def _is_one_output(a: Node, b: Node) -> bool:
 def _is_computed_anew(node: Node) -> bool:
     """Return whether the store treats each copy of a node as another expression."""
     if node.key == "function":
-        return is_draw(node) or node.this in sequences.NAMES
+        return is_draw(node) or node.this in SEQUENCE_FUNCTIONS
     return node.key in ("select", "values") or (node.key == "routine" and node.value.is_volatile)
 
 

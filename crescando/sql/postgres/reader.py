@@ -11,17 +11,12 @@ from crescando.schema import ColumnDef, DataType
 from crescando.sql.column_input import with_normal_form
 from crescando.sql.dialects import POSTGRES, SYSTEM_SCHEMAS
 from crescando.sql.lexer import Scanner
-from crescando.sql.parser.comments import CommentParser
-from crescando.sql.parser.extensions import ExtensionParser
-from crescando.sql.parser.locks import LockParser
-from crescando.sql.parser.namespaces import SchemaParser
+from crescando.sql.parser.merges import Merges
 from crescando.sql.parser.queries import TEMPORARY
-from crescando.sql.parser.sequences import SequenceParser
-from crescando.sql.parser.user_types import TypeParser
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, OF_STORED, SPELLINGS, WITH_PRECISION, Type
 from crescando.sql.tree import Node
-from crescando.sql.type_names import type_named, unsigned
+from crescando.sql.type_names import type_named
 
 _DECLARED_DIGITS_MAX = 1_000
 _REDUCED_SCALE_MAX = 30
@@ -43,11 +38,14 @@ _PHRASES = {
 }
 
 
-class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, SequenceParser, TypeParser):
-    """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`, if it is built in.
+class PostgresParser(Merges):
+    """Parses a query or a write in ``text[start:end]``. The `value` of a built-in type is its `Type`.
 
     In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.
     """
+
+    new_owner = ""
+    """The role that DDL names as an owner."""
 
     def __init__(self, text: str, start: int = 0, end: int | None = None) -> None:
         scanner = Scanner(text, POSTGRES, start, end)
@@ -57,12 +55,6 @@ class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, S
         self.other_types: list[Node] = []
         """The ``type`` nodes with a name that only the store has built in; see `resolve_other_types`."""
         super().__init__(text, scanner.tokens, POSTGRES, scanner.values)
-
-    def definition(self) -> Node:
-        """See `DefinitionParser.definition`."""
-        node = super().definition()
-        node.args["new_owner"] = self.new_owner
-        return node
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""
@@ -118,30 +110,6 @@ class PostgresParser(LockParser, CommentParser, ExtensionParser, SchemaParser, S
                 raise self.unsupported("an array of several dimensions")
         facts = {"quoted": is_quoted, "is_array": is_array, "is_sized": bool(sizes), "fields": fields}
         return Node("type", start, tuple(sizes), this=word, is_phrase=bool(phrase), **facts)
-
-    def column_type(self) -> Node:
-        """See `Elements.column_type`. For a type that is not built in, the binder uses ``this``."""
-        node = self.type_name()
-        if self.key() == "unsigned":
-            return self._unsigned(node)
-        if node.args.get("is_defined"):
-            column = Node("column type", node.start, this=node)
-        else:
-            column = built_in_column_type(node)
-        # Lengths and normal forms always apply.
-        if node.args["is_sized"]:
-            self.accept("enforced")
-        self.accept("normalized")
-        return column
-
-    def _unsigned(self, node: Node) -> Node:
-        if node in self.other_types:  # A user's type cannot be unsigned.
-            use_built_in(self.other_types.pop())
-        if node.args.get("is_defined") or not node.value.is_integer:
-            raise self.error()
-        kind = unsigned(built_in_column_type(node).value.type)
-        self.take()
-        return column_type_of(OF_STORED[kind])
 
     def relation(self) -> Node:
         """See `Elements.relation`."""

@@ -11,12 +11,13 @@ do not sort as the rows do, since ``(10)`` precedes ``(9)``, so sorting uses the
 """
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from crescando.compute.functions import records
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
-from crescando.sql.postgres import arrays, meanings, rules
+from crescando.sql.postgres import meanings, rules
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import BOOL, BYTEA, RECORD, TEXT, UNKNOWN, RowField, Type
 from crescando.sql.postgres.values import (
@@ -31,6 +32,13 @@ from crescando.sql.postgres.values import (
     scalar,
 )
 from crescando.sql.tree import Node, connected, function, literal
+
+if TYPE_CHECKING:
+    from crescando.compute.functions import records
+    from crescando.sql.postgres import arrays
+else:
+    lazy_import(globals(), "crescando.compute.functions", "records")
+    lazy_import(globals(), "crescando.sql.postgres", "arrays")
 
 _SORTED_AS_TEXT = ("bool", "uuid", "date", "time", "timestamp")
 """The types, other than strings, whose text forms sort as their values do."""

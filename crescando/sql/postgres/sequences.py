@@ -8,13 +8,11 @@ from crescando.sql.postgres.expressions import ScalarBinder
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.resolver import Resolver, missing_column
+from crescando.sql.postgres.shared_draws import SERIAL_SEQUENCE
 from crescando.sql.postgres.types import BOOL, INT8, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, cast, converted, named, scalar
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, function, identifier, literal
-
-NAMES = ("nextval", "currval", "lastval", "setval")
-SERIAL_SEQUENCE = "pg_get_serial_sequence"
 
 _REGCLASS = Type("regclass")
 
@@ -37,7 +35,7 @@ def serial_sequence(names: Resolver, table: str, column: str) -> str | None:
 
 
 def bind_call(binder: ScalarBinder, node: Node) -> Value:
-    """Bind a call of one of `NAMES`, or of `SERIAL_SEQUENCE`."""
+    """Bind a call of one of `SEQUENCE_FUNCTIONS`, or of `SERIAL_SEQUENCE`."""
     name, nodes = node.this, node.expressions
     if len(nodes) not in FUNCTIONS.get(name, (2,)):
         raise missing(name, binder.listed(nodes))

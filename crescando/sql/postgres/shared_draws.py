@@ -7,6 +7,9 @@ from msgspec.structs import replace
 from crescando.sql.postgres.bound_values import Value, is_draw
 from crescando.sql.tree import ONE_VALUE, Node, function, literal
 
+SEQUENCE_FUNCTIONS = ("nextval", "currval", "lastval", "setval")
+SERIAL_SEQUENCE = "pg_get_serial_sequence"
+
 _numbers = count(1_000_000)
 """They begin above those of `stages.with_copies_marked`."""
 

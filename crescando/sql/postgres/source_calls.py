@@ -25,9 +25,14 @@ from crescando.sql.postgres import locales, meanings, rules
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.expressions import ScalarBinder, without_text_cast
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.overloads import missing
 from crescando.sql.postgres.scope import BoundQuery, Scope, columns_of, numbered, select_list, selected_from
-from crescando.sql.postgres.shared_draws import drawn_once, is_volatile, new_number, shared_draws
+from crescando.sql.postgres.shared_draws import (
+    SEQUENCE_FUNCTIONS,
+    drawn_once,
+    is_volatile,
+    new_number,
+    shared_draws,
+)
 from crescando.sql.postgres.stages import SubqueryStage, children_of, is_lost, reads_rows, volatile_argument
 from crescando.sql.postgres.types import BOOL, BPCHAR, INT8, RECORD, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, assigned, cast, converted, range_checked, scalar
@@ -36,22 +41,18 @@ from crescando.sql.tree import BINARY, BUILT_IN, QUERIES, Node, connected, funct
 
 if TYPE_CHECKING:
     from crescando.sql import reader_values
-    from crescando.sql.postgres import arrays, sequences, source_bodies, source_domains, source_overloads
+    from crescando.sql.postgres import arrays, source_bodies, source_domains, source_overloads
     from crescando.sql.postgres.branches import combines_rows
+    from crescando.sql.postgres.overloads import missing
     from crescando.sql.postgres.sets import unnested
     from crescando.sql.postgres.source_checks import parsed_type
 else:
     lazy_import(globals(), "crescando.sql", "reader_values")
     lazy_import(
-        globals(),
-        "crescando.sql.postgres",
-        "arrays",
-        "sequences",
-        "source_bodies",
-        "source_domains",
-        "source_overloads",
+        globals(), "crescando.sql.postgres", "arrays", "source_bodies", "source_domains", "source_overloads"
     )
     lazy_import(globals(), "crescando.sql.postgres.branches", "combines_rows")
+    lazy_import(globals(), "crescando.sql.postgres.overloads", "missing")
     lazy_import(globals(), "crescando.sql.postgres.sets", "unnested")
     lazy_import(globals(), "crescando.sql.postgres.source_checks", "parsed_type")
 
@@ -279,7 +280,7 @@ class SourceCalls(ScalarBinder, ABC):
         if self._n_nested > NESTED_CALLS_MAX:
             reason = f"it makes more than {NESTED_CALLS_MAX} calls of other functions"
             raise source_bodies.OmittedFunctionError(self._callers[0], reason)
-        if any(each.key == "function" and each.this in sequences.NAMES for each in body.tree.walk()):
+        if any(each.key == "function" and each.this in SEQUENCE_FUNCTIONS for each in body.tree.walk()):
             raise source_bodies.OmittedFunctionError(called, "it uses a sequence")
         self._charge(body.n_tokens)
         caller, clock = self.scope, CLOCK.get()

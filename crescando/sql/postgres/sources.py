@@ -28,7 +28,6 @@ from crescando.sql.postgres.scope import (
     select_list,
     selected_from,
 )
-from crescando.sql.postgres.sets import as_value, ordinals, unnested
 from crescando.sql.postgres.system import needs_server
 from crescando.sql.postgres.types import INT4, INT8
 from crescando.sql.postgres.values import Value, common_type, materialized, scalar, unified
@@ -39,12 +38,14 @@ if TYPE_CHECKING:
     from crescando.sql.postgres import json_records, rows
     from crescando.sql.postgres.sampling import sampled
     from crescando.sql.postgres.sequences import sequence_row
+    from crescando.sql.postgres.sets import as_value, ordinals, unnested
     from crescando.sql.postgres.source_checks import check_settings_read
     from crescando.sql.postgres.source_domains import common_domain
 else:
     lazy_import(globals(), "crescando.sql.postgres", "json_records", "rows")
     lazy_import(globals(), "crescando.sql.postgres.sampling", "sampled")
     lazy_import(globals(), "crescando.sql.postgres.sequences", "sequence_row")
+    lazy_import(globals(), "crescando.sql.postgres.sets", "as_value", "ordinals", "unnested")
     lazy_import(globals(), "crescando.sql.postgres.source_checks", "check_settings_read")
     lazy_import(globals(), "crescando.sql.postgres.source_domains", "common_domain")
 
@@ -99,7 +100,7 @@ class Sources(CallBinder, ABC):
                 if any(call.equals(each) for each, _ in self.scope.joined_sets):
                     continue
                 columns, n_operands = [], len(self._operands)
-                for each in map(unnested, self.sets(call) or ()):
+                for each in (unnested(x) for x in self.sets(call) or ()):
                     outputs.append(replace(each, name=f"{alias}.{len(outputs)}"))
                     columns.append(Value(column(alias, outputs[-1].name), each.type, each.name))
                 columns = self._with_meanings(columns, call, n_operands)
@@ -357,7 +358,7 @@ class Sources(CallBinder, ABC):
         if self.system and not call.expressions and f"pg_catalog.{call.this}" in self.system.relations:
             return self._system_relation(f"pg_catalog.{call.this}", node)
         sets = self.sets(call)
-        values = list(map(unnested, sets)) if sets else [replace(scalar(self.expression(call)), name="")]
+        values = [unnested(x) for x in sets] if sets else [replace(scalar(self.expression(call)), name="")]
         if any(map(rows.is_stored, values)):
             raise unsupported(f"{call.this} of rows in FROM", "Call it in a select list.")
         values = [replace(x, name=x.name or (call.this if values[1:] else name)) for x in values]

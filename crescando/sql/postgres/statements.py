@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -38,10 +38,12 @@ from crescando.sql.writing_with import WRITING_WITH, without_with, writes_in_wit
 
 if TYPE_CHECKING:
     from crescando.sql.postgres.ddl import bind_definition
+    from crescando.sql.postgres.ddl_reader import DdlParser
     from crescando.sql.postgres.source_settings import types_within
     from crescando.sql.view_locks import has_locking_view
 else:
     lazy_import(globals(), "crescando.sql.postgres.ddl", "bind_definition")
+    lazy_import(globals(), "crescando.sql.postgres.ddl_reader", "DdlParser")
     lazy_import(globals(), "crescando.sql.postgres.source_settings", "types_within")
     lazy_import(globals(), "crescando.sql.view_locks", "has_locking_view")
 
@@ -209,15 +211,16 @@ class Statement:
         self.kind, self.tag = ("other", verb.upper()) if verb else ("empty", "")
         if not verb or verb in _OTHERS:
             return
-        reader = self.reader = PostgresParser(text)
+        is_definition = verb == "lock" or verb in _DEFINITIONS
+        reader = self.reader = DdlParser(text) if is_definition else PostgresParser(text)
         while reader.accept(";"):
             pass
         if verb in ("create", "alter", "drop") and reader.key(1) in _OF_SERVER:
             self.tag += f" {_OF_SERVER[reader.key(1)]}"
             return
         try:
-            if verb == "lock" or verb in _DEFINITIONS:
-                node = self._body = reader.definition()
+            if is_definition:
+                node = self._body = cast("DdlParser", reader).definition()
                 is_copy = node.key == "create table" and node.expression
                 self.kind, self.tag = (
                     "ddl",

@@ -7,16 +7,21 @@ list, and a value of an OID alias type such as ``regclass`` by its OID.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crescando.catalog.datatypes.array_literals import join_array, mapped
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.literals import cast_node
 from crescando.sql.postgres.types import TEXT, Type
 from crescando.sql.routines import Routine
 from crescando.sql.tree import Node
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.inputs import parser
+else:
+    lazy_import(globals(), "crescando.sql.postgres.inputs", "parser")
 
 SESSION_KEY = -1
 """The key of the parameter whose value is the `SystemSession`."""

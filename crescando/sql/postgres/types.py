@@ -9,7 +9,7 @@ from crescando.catalog.user_types import EnumType
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
-from crescando.sql.postgres.inputs import DESCRIBED
+from crescando.sql.postgres.oids import DESCRIBED
 
 _OTHERS = {x.name: x for x in oids.TYPES.values() if x.category and x.name not in POSTGRES}
 _OIDS = [name for name, x in _OTHERS.items() if x.category == "number"]

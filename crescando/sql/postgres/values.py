@@ -19,8 +19,8 @@ from crescando.sql.postgres.bound_values import LiteralSlot as LiteralSlot
 from crescando.sql.postgres.bound_values import Value as Value
 from crescando.sql.postgres.bound_values import rendered as rendered
 from crescando.sql.postgres.bound_values import resolved as resolved
-from crescando.sql.postgres.inputs import DESCRIBED
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.oids import DESCRIBED
 from crescando.sql.postgres.system import type_named
 from crescando.sql.postgres.types import (
     BOOL,

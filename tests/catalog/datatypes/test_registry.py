@@ -24,6 +24,9 @@ def test_a_new_type_is_one_module(tmp_path):
         if path.name not in ("catalog", "datatypes", "__pycache__"):
             (copy / path.relative_to(PACKAGE)).symlink_to(path)
     (types / "examples.py").symlink_to(HERE / "examples.py")
+    listing = (types / "__init__.py").read_text().replace("_FAMILIES = (", '_FAMILIES = ("examples", ')
+    (types / "__init__.py").unlink()  # It is a link to the original.
+    (types / "__init__.py").write_text(listing)
     # The current directory precedes the installed package.
     program = "import crescando, pytest, sys; sys.exit(pytest.main(sys.argv[1:]))"
     command = [sys.executable, "-c", program, "-q", "-p", "no:cacheprovider", str(HERE / "usage.py")]

@@ -4,9 +4,8 @@ from collections import Counter
 import pytest
 
 import crescando
-from crescando.query.rewrite.rules import RULES
 from tests.query.plans.cases import PLANS, examples, fill_for_examples, plans
-from tests.query.rules import name_of
+from tests.query.rules import REWRITES, name_of
 
 EXAMPLES = examples()
 REPEATABLE = [name for name, (query, _) in EXAMPLES.items() if not re.search("random|nextval", query)]
@@ -26,7 +25,7 @@ def test_the_plans_are_those_that_were_reviewed(store):
 
 
 def test_each_listed_rule_has_an_example():
-    assert set(map(name_of, RULES)) <= EXAMPLES.keys()
+    assert set(map(name_of, REWRITES)) <= EXAMPLES.keys()
 
 
 @pytest.mark.parametrize("name", EXAMPLES)

@@ -10,12 +10,12 @@ from crescando.compute.guard import call_with
 from crescando.query.logical import plan
 from crescando.query.logical.copying import copied
 from crescando.query.rewrite import completion, rules
-from crescando.query.rewrite.rules import OBSERVER, RULES, Pass, Rule
+from crescando.query.rewrite.rules import OBSERVER, Pass, Rule
 from crescando.query.typer import Typing
 from tests.query.conftest import fill
 from tests.query.plans.cases import examples
 from tests.query.rewrite.test_readers import stacked
-from tests.query.rules import name_of
+from tests.query.rules import REWRITES, by_pass, name_of
 from tests.scale import scaled
 from tests.sql.paths import in_duckdb, in_storage
 
@@ -23,7 +23,7 @@ QUERIES = [before for before, _ in examples().values() if not re.search("random|
 QUERIES += map(stacked, range(scaled(8, 200)))
 
 # The cutter relies on the forms that `completion` establishes.
-OPTIONAL = {each.name for each in RULES if each.function.__module__ != completion.__name__}
+OPTIONAL = {each.name for each in REWRITES if each.function.__module__ != completion.__name__}
 
 UNUSED_JOIN = "SELECT shop, count(*) FROM sales LEFT JOIN shops s ON s.id = shop WHERE shop = 1 GROUP BY shop"
 
@@ -67,7 +67,7 @@ def test_a_rule_that_changes_a_type_is_detected(store, monkeypatch):
     def count_instead(aggregate):
         aggregate.name = "count"
 
-    monkeypatch.setattr(rules, "RULES", [Rule(Pass.FORMS, count_instead, plan.Aggregation)])
+    monkeypatch.setattr(rules, "rules_of", by_pass([Rule(Pass.FORMS, count_instead, plan.Aggregation)]))
 
     assert rules_that_change_types(store, "SELECT max(kind) FROM sales") == ["count_instead"]
 
@@ -79,19 +79,21 @@ def differences(store, expected):
 
 @pytest.mark.parametrize("name", sorted(OPTIONAL))
 def test_no_result_depends_on_a_rule(store, without_rules, monkeypatch, name):
-    monkeypatch.setattr(rules, "RULES", [each for each in RULES if each.name != name])
+    monkeypatch.setattr(rules, "rules_of", by_pass([each for each in REWRITES if each.name != name]))
 
     assert differences(store, without_rules) == []
 
 
 def test_a_rule_that_changes_a_result_is_detected(store, without_rules, monkeypatch):
     assert differences(store, without_rules) == []
-    monkeypatch.setattr(rules, "RULES", [*RULES, Rule(Pass.FORMS, lambda each: each.input, plan.SortBy)])
+    monkeypatch.setattr(
+        rules, "rules_of", by_pass([*REWRITES, Rule(Pass.FORMS, lambda each: each.input, plan.SortBy)])
+    )
 
     assert differences(store, without_rules) != []
 
 
-@pytest.mark.parametrize("rule", RULES, ids=name_of)
+@pytest.mark.parametrize("rule", REWRITES, ids=name_of)
 def test_explain_verbose_names_a_rule_that_changes_the_plan(store, rule):
     lines = store.sql(f"EXPLAIN VERBOSE {examples()[name_of(rule)][0]}").column("QUERY PLAN")
 

@@ -45,6 +45,7 @@ from crescando.client.locks.table import LockTable
 from crescando.client.locks.turns import related_names
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.atomic import returned_size
+from crescando.client.transactions.atomic.failures import CANCELLED, WITHOUT_EFFECT
 from crescando.client.transactions.atomic.guarded import Guard, guarded_write
 from crescando.client.transactions.atomic.infallible import is_all_or_nothing, may_reject
 from crescando.client.transactions.atomic.speculative import Speculation, speculative_commit
@@ -96,11 +97,6 @@ if TYPE_CHECKING:
 
 Pause = Callable[[float, Promise[None] | None], Steps[None]]
 """Waits for some seconds, but only until a promise is done or the session closes."""
-
-WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
-"""The failures of an attempt after which the earlier writes of the session may run again."""
-
-CANCELLED = "the statement was cancelled and had no effect"
 
 _ALTERED = "a table that it uses was locked or altered"
 

@@ -34,7 +34,8 @@ from crescando.expressions.parameters import Rebind, Slot, fill
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
-from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
+from crescando.query.execute.joins.query import Body, JoinQuery
 from crescando.query.execute.joins.tree import Branch, Key, Link, TreeBuilder
 from crescando.query.execute.plans import ParamValues
 from crescando.query.execute.select import rows_needed

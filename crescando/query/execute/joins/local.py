@@ -19,7 +19,7 @@ from crescando.expressions.binder.template import Params
 from crescando.query.execute.analytic.cancellation import Cancellation
 from crescando.query.execute.analytic.extracts import ExtractFetch, Pages, TableExtract
 from crescando.query.execute.joins.binding import JoinTemplate
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
 from crescando.registry import select

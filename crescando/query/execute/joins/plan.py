@@ -1,4 +1,4 @@
-"""Describes a shared join for EXPLAIN, and lists the errors after which it runs in another way."""
+"""Describes a shared join for EXPLAIN."""
 
 from __future__ import annotations
 
@@ -7,20 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.reuse import OBSERVED_READS
 from crescando.client.futures.waiting import Steps, wait
-from crescando.common.lazy import lazy_import
 from crescando.compute.guard import call_with
-from crescando.errors import (
-    PluginError,
-    ReadFailedError,
-    ReadLostError,
-    RefusedError,
-    SnapshotExpiredError,
-    StatementError,
-)
 from crescando.expressions.display import as_sql
 from crescando.expressions.expression import ColumnName, Expr, connect, with_columns
 from crescando.query.execute.joins.columns import JoinColumn
-from crescando.query.execute.joins.query import Body, JoinQuery, UnshareableError
+from crescando.query.execute.joins.query import Body, JoinQuery
+from crescando.query.execute.joins.reader import Reader
+from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import (
     EXPLAINING,
     ParamValues,
@@ -28,30 +21,13 @@ from crescando.query.execute.plans import (
     indented,
 )
 from crescando.query.execute.running import StatementRun
-from crescando.roles.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING
 
 if TYPE_CHECKING:
     from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
     from crescando.query.execute.joins.distributed.distributor import Plan
-    from crescando.query.execute.joins.reader import Reader
-    from crescando.query.execute.joins.statistics import JoinStatistics
     from crescando.query.execute.joins.tree import Branch
-else:
-    lazy_import(globals(), "crescando.query.execute.joins.reader", "Reader")
-    lazy_import(globals(), "crescando.query.execute.joins.statistics", "JoinStatistics")
-
-FALLBACK_ERRORS = (
-    UnshareableError,
-    StatementError,
-    ReadFailedError,
-    ReadLostError,
-    RefusedError,
-    PluginError,
-    SchemaChanged,
-    SnapshotExpiredError,
-)
-"""Errors after which DuckDB runs the query. It reports them in the user's terms, or skips the row."""
 
 
 def join_lines(run: StatementRun, template: JoinTemplate, values: ParamValues) -> list[str]:

@@ -25,6 +25,7 @@ from crescando.expressions.expression import (
 )
 from crescando.query.execute.groups import GroupClauses
 from crescando.query.execute.joins.columns import SCALAR, JoinBinder, JoinColumn, tables_of
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.merging import Select, aggregate, has_aggregate, is_aggregate
 from crescando.query.logical import plan, walk
 from crescando.query.logical.errors import NESTING_MAX
@@ -36,10 +37,6 @@ from crescando.schema import TableSchema
 
 if TYPE_CHECKING:
     from crescando.query.rewrite.first_rows import RowsWanted
-
-
-class UnshareableError(Exception):  # A signal, not an error.
-    """Storage cannot run a query as one fragment. EXPLAIN shows the message."""
 
 
 @dataclass(eq=False)

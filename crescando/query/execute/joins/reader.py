@@ -10,7 +10,7 @@ from crescando.client.execution.reuse import without_reuse
 from crescando.client.execution.stamps import new_nonce
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.roles.protocol.requests import Request
 
 T = TypeVar("T")

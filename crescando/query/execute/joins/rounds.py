@@ -27,7 +27,7 @@ from crescando.compute.statement.shape import encode_parameters
 from crescando.errors import QueryMemoryError, ReadFailedError
 from crescando.expressions.binder.sizes import are_short, checked_size
 from crescando.query.execute.joins.copies import LARGE_BYTES
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.joins.reader import Reader, Reading
 from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.plans import ParamValues

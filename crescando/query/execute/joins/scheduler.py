@@ -16,7 +16,7 @@ from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.answer import Answer
@@ -34,18 +34,16 @@ from crescando.common.threads import Future, Mutex
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.expressions.binder.sizes import checked_size
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS, UnshareableError
 from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.roles.protocol.requests import Request
 from crescando.types import FULL_RING
 
 if TYPE_CHECKING:
-    from crescando.query.execute.joins import query
     from crescando.query.execute.joins.reader import Reader
     from crescando.query.execute.joins.rounds import JoinRound, JoinStatement
     from crescando.query.execute.joins.statistics import JoinStatistics
 else:
-    lazy_import(globals(), "crescando.query.execute.joins", "query")
     lazy_import(globals(), "crescando.query.execute.joins.reader", "Reader")
     lazy_import(globals(), "crescando.query.execute.joins.rounds", "JoinRound")
     lazy_import(globals(), "crescando.query.execute.joins.statistics", "JoinStatistics")
@@ -160,9 +158,9 @@ class JoinHandle(_Handle[Answer]):
 class JoinScheduler:
     """Runs the shared joins of a session and its subsessions. It is thread-safe."""
 
-    def __init__(self, statistics: JoinStatistics) -> None:
+    def __init__(self, root: Dispatcher) -> None:
         self.lock = Mutex()
-        self._statistics = statistics
+        self._root = weakref.ref(root)
         self._workers = WorkerPool(WORKERS, "crescando-sql-join", is_daemon=True)
         self._lanes: dict[Hashable, _Lane] = {}
         self._handles: dict[JoinStatement, JoinHandle] = {}
@@ -173,9 +171,15 @@ class JoinScheduler:
         """Return the instance that a session uses."""
         shared = session.root.shared
         found: JoinScheduler = shared.get(JoinScheduler) or shared.setdefault(
-            JoinScheduler, JoinScheduler(JoinStatistics.of(session))
+            JoinScheduler, JoinScheduler(session.root)
         )
         return found
+
+    @cached_property
+    def _statistics(self) -> JoinStatistics:
+        root = self._root()
+        assert root is not None  # The first use is in a call of one of its sessions.
+        return JoinStatistics.of(root)
 
     def answer(self, dispatcher: Dispatcher, run: StatementRun, statement: JoinStatement) -> Answer | None:
         """Execute a join in storage. If that fails, return None or raise one of `FALLBACK_ERRORS`."""
@@ -204,7 +208,7 @@ class JoinScheduler:
         bound, parameters, finish = template.bind(statement.values, sizes)
         local = bound.local_ranges(parameters) if reader.backend.is_partitioned else ()
         if not local and self._statistics.needs_copies(reader, bound):
-            raise query.UnshareableError
+            raise UnshareableError
         shape = bound.plan.shape
         ranges = local or (bound.ranges(parameters) if reader.backend.is_partitioned else (FULL_RING,))
         request = Request(shape, parameters, ranges, schema=template.schemas[shape.table])

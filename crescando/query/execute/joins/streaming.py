@@ -16,7 +16,7 @@ from crescando.engine.fallible import fallible_parts
 from crescando.errors import StatementError
 from crescando.expressions.binder.sizes import checked_size
 from crescando.query.execute.joins.binding import BoundJoin, JoinTemplate
-from crescando.query.execute.joins.plan import FALLBACK_ERRORS
+from crescando.query.execute.joins.fallback import FALLBACK_ERRORS
 from crescando.query.execute.joins.reader import Reader
 from crescando.query.execute.joins.statistics import JoinStatistics
 from crescando.query.execute.joins.transactions import inputs_of

@@ -23,7 +23,8 @@ from crescando.expressions.expression import (
 )
 from crescando.expressions.parameters import placeholders
 from crescando.query.execute.joins.columns import JoinColumn, tables_of
-from crescando.query.execute.joins.query import Body, JoinTable, UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
+from crescando.query.execute.joins.query import Body, JoinTable
 from crescando.schema import TableSchema
 from crescando.sql.tree import COMPARISON_SYMBOLS
 

@@ -1,15 +1,21 @@
 """Binds the functions and operators whose result depends on the `meanings` of their strings."""
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
+from crescando.common.lazy import lazy_import
 from crescando.sql.postgres import meanings, rules
 from crescando.sql.postgres.bound_values import Meaning
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.meanings import CITEXT, FOREIGN_MONEY, MONEY, source_type
-from crescando.sql.postgres.overloads import bound, overloaded
 from crescando.sql.postgres.types import FLOAT8, INT8, TEXT, UNKNOWN, Type
 from crescando.sql.postgres.values import Value, cast, converted, required, scalar, unified
 from crescando.sql.tree import Node, binary, function, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres.overloads import bound, overloaded
+else:
+    lazy_import(globals(), "crescando.sql.postgres.overloads", "bound", "overloaded")
 
 _OF_OTHER_TYPES = ("||", "lower", "upper", "length")
 """They have another meaning for ranges, paths and the like."""

@@ -3,12 +3,18 @@
 import math
 from collections.abc import Sequence
 from functools import reduce
+from typing import TYPE_CHECKING
 
-from crescando.sql.postgres import overloads
+from crescando.common.lazy import lazy_import
 from crescando.sql.postgres.rules import CALLS, CASTS, Call
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, INT4, INT8, UNKNOWN, Type
 from crescando.sql.postgres.values import NULL, Value, cast, converted, invoked, scalar
 from crescando.sql.tree import Node, binary, literal
+
+if TYPE_CHECKING:
+    from crescando.sql.postgres import overloads
+else:
+    lazy_import(globals(), "crescando.sql.postgres", "overloads")
 
 _CHECKED = {"+": "float8pl", "-": "float8mi", "*": "float8mul", "/": "float8div"}
 

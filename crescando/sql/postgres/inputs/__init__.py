@@ -5,7 +5,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.catalog.datatypes import TYPES
 from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX, mapped, split_array
 from crescando.catalog.datatypes.elements import BOOLEANS as BOOLEANS
 from crescando.catalog.datatypes.floats import parse_float
@@ -16,13 +15,12 @@ from crescando.errors import PostgresError
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import datetimes, numbers, strings
 from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
+from crescando.sql.postgres.oids import DESCRIBED
 
 _INTEGER = re.compile(r"\s*+([+-]?)(?=\d)0*+(\d*+)\s*+", re.ASCII)
 TEMPORAL = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 PLAIN = (0, oids.UNKNOWN, oids.TEXT, oids.VARCHAR, oids.NAME)
 VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
-DESCRIBED = {each.postgres[0].oid: kind for kind, each in TYPES.items() if each.parse and not each.element}
-"""The types whose descriptor supplies their input and output, unless PostgreSQL has functions of its own."""
 
 
 def parser(oid: int) -> Callable[[str], Any]:

@@ -8,8 +8,9 @@ from typing import Any
 from crescando.catalog.datatypes import json, uuids
 from crescando.catalog.datatypes.array_literals import mapped
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, parser, refuse_type
+from crescando.sql.postgres.inputs import PLAIN, TEMPORAL, parser, refuse_type
 from crescando.sql.postgres.inputs.invalid import bad_binary, utf8
+from crescando.sql.postgres.oids import DESCRIBED
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
 from crescando_postgres.types.described import BinaryForm, binary_form

@@ -17,9 +17,10 @@ from crescando.catalog.datatypes.array_literals import join_array, lower_bound, 
 from crescando.compute.functions.json_normalizing import are_normalized
 from crescando.sql.constant import to_stored
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import DESCRIBED, VECTORS, parser
+from crescando.sql.postgres.inputs import VECTORS, parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric, with_scale
+from crescando.sql.postgres.oids import DESCRIBED
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import arrays, datetimes, numbers
 from crescando_postgres.types.described import binary_form

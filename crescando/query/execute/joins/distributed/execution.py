@@ -30,7 +30,7 @@ from crescando.query.execute.joins.distributed.planner import Planner
 from crescando.query.execute.joins.distributed.schedule import Schedule
 from crescando.query.execute.joins.distributed.shapes import ResultCopy, StepRead
 from crescando.query.execute.joins.distributed.steps import Step
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.joins.reader import Reader, Reading
 from crescando.query.execute.moves import Move
 from crescando.query.execute.transfer import is_surprise
