@@ -8,17 +8,17 @@ values.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
-from crescando.catalog.source_refusals import require_faithful
 from crescando.catalog.sources import gap_warnings
 from crescando.client.data.answer import with_warnings
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
 from crescando.compute.functions import plugins
@@ -44,6 +44,11 @@ from crescando.expressions.binder.template import Params, Prepared, Template, bi
 from crescando.expressions.parameters import Value
 from crescando.roles.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
+
+if TYPE_CHECKING:
+    from crescando.catalog.source_refusals import require_faithful
+else:
+    lazy_import(globals(), "crescando.catalog.source_refusals", "require_faithful")
 
 SCHEMA_ERRORS = (KeyUpdateError, TypeMismatchError, UnknownColumnError, UnknownTableError)
 """Errors that an outdated catalog can cause."""

@@ -18,6 +18,7 @@ from bisect import bisect_left
 from collections.abc import Container, Sequence
 from itertools import count, pairwise
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -28,9 +29,9 @@ from crescando.catalog.hidden import intended_name, without_hidden_columns
 from crescando.catalog.names import SEQUENCE_ENTRY, namespace_of
 from crescando.catalog.namespaces import placed
 from crescando.catalog.references import linked, retargeted, with_names
-from crescando.catalog.remarks import without_dropped
 from crescando.catalog.sequences import sequences_of, used_sequences, with_sequence_rules
 from crescando.catalog.user_types import TYPE_ENTRY
+from crescando.common.lazy import lazy_import
 from crescando.errors import (
     DROPPED,
     OUTDATED,
@@ -63,6 +64,11 @@ from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import HIDDEN, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.catalog.remarks import without_dropped
+else:
+    lazy_import(globals(), "crescando.catalog.remarks", "without_dropped")
 
 _ID = attrgetter("id")
 

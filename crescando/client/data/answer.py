@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from html import escape
 from itertools import chain
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 import numpy as np
@@ -11,8 +11,8 @@ from numpy.typing import NDArray
 
 from crescando.client.data.frame_types import FrameTypes, converted_pages
 from crescando.client.data.paged import Page, PagedBlock
-from crescando.client.data.pandas import converted_values, frame
 from crescando.client.data.room import array_bytes, frame_bytes, require_room, row_bytes
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.statement.shape import Column
@@ -22,6 +22,11 @@ from crescando.roles.protocol.narrowing import widened
 from crescando.roles.protocol.result_block import ResultPage
 from crescando.schema import DataType
 from crescando.types import Position
+
+if TYPE_CHECKING:
+    from crescando.client.data.pandas import converted_values, frame
+else:
+    lazy_import(globals(), "crescando.client.data.pandas", "converted_values", "frame")
 
 CHECKED_ROWS = 1 << 16
 """A conversion of more rows first checks that it has the memory."""

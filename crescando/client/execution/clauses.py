@@ -10,13 +10,13 @@ equals 0.0, and strings compare by code point. Callers append tie-breaking keys 
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
-from crescando.client.data.sorting import permuted, sort_order
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import order_keys
 from crescando.compute.columns.string_heap import StringArray
@@ -33,9 +33,15 @@ from crescando.expressions.binder.bind import Binder
 from crescando.expressions.expression import ColumnName, Expr, Ordering
 from crescando.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.expressions.values.columns import take
-from crescando.expressions.values.spellings import sortable_column
 from crescando.roles.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
+
+if TYPE_CHECKING:
+    from crescando.client.data.sorting import permuted, sort_order
+    from crescando.expressions.values.spellings import sortable_column
+else:
+    lazy_import(globals(), "crescando.client.data.sorting", "permuted", "sort_order")
+    lazy_import(globals(), "crescando.expressions.values.spellings", "sortable_column")
 
 _BRIEF_SORT_ROWS = 2_048
 _BRIEF_SELECTION_ROWS = 32_768

@@ -22,7 +22,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -37,9 +37,7 @@ from crescando.client.execution.local_rows import outcome_of
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.outages import MISSING_OBJECT
 from crescando.client.execution.reuse import ReuseSetting, shape_without_reuse, without_reuse
-from crescando.client.execution.row_draws import draws_without_key
 from crescando.client.execution.unread import UnreadWrites
-from crescando.client.execution.write_sizes import PIPELINED_MAX, may_be_large
 from crescando.client.futures.pending import Pending, copied_error
 from crescando.client.futures.procedures import run_procedure
 from crescando.client.futures.promise import Promise
@@ -47,6 +45,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, S
 from crescando.client.locks.requester import LockSettings as LockSettings
 from crescando.common.clock import time
 from crescando.common.forks import MARK, process_mark
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import refuse_reentry
 from crescando.common.slices import yielding_slices
 from crescando.common.threads import Future, Mutex, in_one_step, is_only_thread
@@ -67,6 +66,13 @@ from crescando.locking.queues import Wait
 from crescando.roles.protocol.requests import ReadOutcome, Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import Position
+
+if TYPE_CHECKING:
+    from crescando.client.execution import write_sizes
+    from crescando.client.execution.row_draws import draws_without_key
+else:
+    lazy_import(globals(), "crescando.client.execution", "write_sizes")
+    lazy_import(globals(), "crescando.client.execution.row_draws", "draws_without_key")
 
 RENEWALS_PER_LEASE = 3
 """Renewals per lease period, so that one late or lost renewal does not let the lease expire."""
@@ -524,7 +530,7 @@ class Dispatcher:
             # The parts of one large insert, which must succeed or fail together.
             whole = replace(combine_writes(requests), is_atomic=True)
             return (self.send_one(whole, BatchSource(sources), inputs),)
-        if any(map(_has_rules, distinct, repeat(self), repeat(len(requests) > PIPELINED_MAX))):
+        if any(map(_has_rules, distinct, repeat(self), repeat(len(requests) > write_sizes.PIPELINED_MAX))):
             return list(map(self.send_one, requests, sources, inputs))
         if not self.reuse.is_on:
             requests = without_reuse(requests)
@@ -735,7 +741,7 @@ def _has_rules(request: Request, dispatcher: Dispatcher, is_pipelined: bool = Fa
     if (
         (long_tables := dispatcher.backend.long_tables)
         and not is_pipelined
-        and may_be_large(long_tables, request)
+        and write_sizes.may_be_large(long_tables, request)
     ):
         return True
     steps = request.steps

@@ -2,17 +2,22 @@
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.compute.statement.relations import Relation, on_table
 from crescando.compute.statement.shape import Apply, ColumnRef, JoinShape, Parameter, Shape, Term
 from crescando.roles.protocol.requests import Request
 from crescando.schema import TableSchema
-from crescando.sql.printer import quoted_name
 from crescando.types import FULL_RING
+
+if TYPE_CHECKING:
+    from crescando.sql.printer import quoted_name
+else:
+    lazy_import(globals(), "crescando.sql.printer", "quoted_name")
 
 WINDOW_READS = 64
 """A table is judged by this many filtered reads in a row."""

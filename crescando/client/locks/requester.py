@@ -3,14 +3,14 @@
 from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import dataclass
 from itertools import batched
+from typing import TYPE_CHECKING
 
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import examine_everywhere, remote_locks
-from crescando.client.locks.implicit import LateExamination
 from crescando.client.locks.state import ClientHolder, ImplicitLocks, LockedRow, Waiter
 from crescando.client.locks.table import LockTable
-from crescando.client.memory.row_memory import LOCKS_PER_CLAIM, claim_locks
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.compute import guard
 from crescando.errors import ConflictError, ReadCancelledError
 from crescando.locking.delegate import Trial
@@ -28,6 +28,13 @@ from crescando.locking.queues import (
 )
 from crescando.schema import TableSchema
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.client.locks.implicit import LateExamination
+    from crescando.client.memory import row_memory
+else:
+    lazy_import(globals(), "crescando.client.locks.implicit", "LateExamination")
+    lazy_import(globals(), "crescando.client.memory", "row_memory")
 
 ATTEMPT_MAX = 2048
 """The names in one request to the manager, whose router serves nothing else meanwhile."""
@@ -134,8 +141,8 @@ class Requester(ClientHolder):
         if self.held.get(name, -1) >= strength:
             return True
         self._n_requests += 1
-        if not self._n_requests % LOCKS_PER_CLAIM:
-            claim_locks(len(self.held))
+        if not self._n_requests % row_memory.LOCKS_PER_CLAIM:
+            row_memory.claim_locks(len(self.held))
         queues = self._queues
         with self.table.mutex:
             if self._is_closed:
@@ -233,7 +240,7 @@ class Requester(ClientHolder):
         size = -(-len(names) // n_parts)
         for start in range(0, len(names), size):
             guard.check()
-            claim_locks(len(self.held) + size)
+            row_memory.claim_locks(len(self.held) + size)
             if not (yield from self._take_part(names[start : start + size], strength)):
                 return start
         return len(names)

@@ -12,19 +12,18 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from crescando.client.futures.promise import fail
 from crescando.client.futures.waiting import Steps
-from crescando.client.locks.deadlocks import RUNNING, deadlock, self_deadlock
 from crescando.client.locks.fence_holders import answer_for_fences
 from crescando.client.locks.foreign import answer_for_locks
 from crescando.client.locks.held import answer_for_held_rows
 from crescando.client.locks.listing import Listing
-from crescando.client.locks.long_waits import log_long_waits
 from crescando.client.locks.questions import Questions
 from crescando.client.locks.state import ClientHolder, LockLink, LockState, Waiter
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import has_interrupted
 from crescando.common.threads import Future
 from crescando.errors import ClosedError, ConflictError, LockNotAvailableError
@@ -50,6 +49,13 @@ from crescando.locking.queues import (
 )
 from crescando.roles.protocol.branches import WAIT_S, Waiting
 from crescando.schema import TableSchema
+
+if TYPE_CHECKING:
+    from crescando.client.locks.deadlocks import RUNNING, deadlock, self_deadlock
+    from crescando.client.locks.long_waits import log_long_waits
+else:
+    lazy_import(globals(), "crescando.client.locks.deadlocks", "RUNNING", "deadlock", "self_deadlock")
+    lazy_import(globals(), "crescando.client.locks.long_waits", "log_long_waits")
 
 TICK_S = 0.05
 """How often waits are checked for a timeout."""

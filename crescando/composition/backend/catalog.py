@@ -7,14 +7,14 @@ stable. Only if the leader changes meanwhile, it is polled afterwards.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.differences import changes
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.catalog.names import Namespace
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.promise import fail, resolve
-from crescando.client.locks.catalog import locked_table
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import Future
 from crescando.composition.backend.config import ConfigRequests, PollCheck
 from crescando.composition.backend.driver import ClientDriver
@@ -46,6 +46,11 @@ from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.client.locks.catalog import locked_table
+else:
+    lazy_import(globals(), "crescando.client.locks.catalog", "locked_table")
 
 
 class CatalogCache:

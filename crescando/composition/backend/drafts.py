@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.client.futures.promise import fail, resolve
-from crescando.client.locks.catalog import RESEND_S
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import Future
 from crescando.composition.backend.catalog import CatalogCache
 from crescando.composition.backend.driver import ClientDriver, resolving
@@ -33,6 +33,11 @@ from crescando.routing.control import (
 from crescando.routing.drafts import RESERVED_MAX
 from crescando.schema import Fence, TableSchema
 from crescando.types import FULL_RING
+
+if TYPE_CHECKING:
+    from crescando.client.locks import catalog
+else:
+    lazy_import(globals(), "crescando.client.locks", "catalog")
 
 _MESSAGES: dict[str, Callable[..., CatalogMessage]] = {
     "add_column": AddColumn,
@@ -156,7 +161,7 @@ class DraftRequests:
             # The session may outlast an outage, and its draft with it.
             if done.exception() is not None and not isinstance(done.exception(), RefusedError | ClosedError):
                 with suppress(ClosedError):
-                    self._driver.call_later(RESEND_S, roll_back)
+                    self._driver.call_later(catalog.RESEND_S, roll_back)
 
         message = Publish(owner, tuple(tables), tuple(dropped), is_mirror=is_mirror)
         self._catalog.change(message, done, is_ended, waits=False)

@@ -15,9 +15,8 @@ from functools import partial
 from itertools import repeat
 from operator import attrgetter
 from threading import Lock
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from crescando.client.execution import timings
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.execution.placement_advice import PlacementWatch
 from crescando.client.execution.reuse import OBSERVED_READS
@@ -26,6 +25,7 @@ from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.client.locks.table import LockTable
 from crescando.common.clock import perf_counter
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Future, cannot_wait
 from crescando.composition.backend.queue import SubmissionQueue
@@ -51,6 +51,11 @@ from crescando.routing.control import encode_message
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.transport.base import Transport
 from crescando.types import FULL_RING, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.client.execution import timings
+else:
+    lazy_import(globals(), "crescando.client.execution", "timings")
 
 Callback = Callable[[Completion], None]
 """Receives the end of a control request, that is, any request other than a data operation."""

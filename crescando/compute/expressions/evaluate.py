@@ -16,12 +16,13 @@ A failure such as division by zero is a per-row value, so results do not depend 
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dictionary import Dictionary, unify_equality, unify_order
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import Mask, equal_to, less_than
@@ -57,14 +58,23 @@ from crescando.compute.expressions.values import (
     new_dictionary,
     recode,
 )
-from crescando.compute.functions import FUNCTIONS, json_casts
+from crescando.compute.functions import FUNCTIONS
 from crescando.compute.functions.plugins import calls_last, has_call
-from crescando.compute.functions.selective import on_rows
-from crescando.compute.functions.vectors import cached, completed, map_distinct, on_columns
 from crescando.compute.guard import IS_DIVISIBLE
 from crescando.compute.statement.functions import EAGER_COALESCE, LOOKUP, Cause
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.functions import json_casts
+    from crescando.compute.functions.selective import on_rows
+    from crescando.compute.functions.vectors import cached, completed, map_distinct, on_columns
+else:
+    lazy_import(globals(), "crescando.compute.functions", "json_casts")
+    lazy_import(globals(), "crescando.compute.functions.selective", "on_rows")
+    lazy_import(
+        globals(), "crescando.compute.functions.vectors", "cached", "completed", "map_distinct", "on_columns"
+    )
 
 BOOL = DataType.BOOL
 

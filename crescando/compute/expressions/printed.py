@@ -5,11 +5,11 @@ Such strings are mostly distinct, as in ``md5(id::text)``, so hashing them would
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from crescando.catalog.datatypes.collations import collation_named
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.distinct import factorise
@@ -20,6 +20,11 @@ from crescando.compute.kernels.base import I64
 from crescando.compute.kernels.digits import add_affixes, md5_digits, print_integers, read_hex
 from crescando.compute.kernels.strings import gather_slices
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.catalog.datatypes.collations import collation_named
+else:
+    lazy_import(globals(), "crescando.catalog.datatypes.collations", "collation_named")
 
 _BYTES_MAX = 128
 """Longer strings get a dictionary."""

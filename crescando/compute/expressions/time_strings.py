@@ -1,13 +1,15 @@
 """Prints many times and intervals at once: as casts do, or in patterns whose fields have a fixed width."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.catalog.datatypes.temporal.patterns import Part, parts_of
 from crescando.catalog.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
-from crescando.catalog.datatypes.temporal.zones import offset_string
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.distinct import factorise
@@ -17,6 +19,13 @@ from crescando.compute.expressions.slices import Slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.kernels.base import U8
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.catalog.datatypes.temporal import zones
+    from crescando.catalog.datatypes.temporal.patterns import Part, parts_of
+else:
+    lazy_import(globals(), "crescando.catalog.datatypes.temporal", "zones")
+    lazy_import(globals(), "crescando.catalog.datatypes.temporal.patterns", "parts_of")
 
 ROWS_MIN = 64
 """Fewer timestamps are printed faster one by one."""
@@ -64,7 +73,7 @@ def printed(value: Value) -> Value:
 def of_instants(local: I64, offsets: I64) -> Value:
     """Print local times within the calendar, each with its offset."""
     distinct, index = np.unique(offsets, return_inverse=True)
-    suffixes = part_of(StringArray.of(map(offset_string, distinct.tolist()))).take(index)
+    suffixes = part_of(StringArray.of(map(zones.offset_string, distinct.tolist()))).take(index)
     return value_of(joined([_with_fraction(local, _ISO), suffixes], len(local)), DataType.STRING)
 
 

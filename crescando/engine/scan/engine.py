@@ -34,7 +34,6 @@ from msgspec.structs import replace
 from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.expressions.fused import Evaluator
-from crescando.compute.functions.cache import RESULTS
 from crescando.compute.statement.load_steps import Begin, Commit, LoadStep, Stage, deletion_of
 from crescando.compute.statement.operations import (
     DataEntry,
@@ -102,6 +101,7 @@ if TYPE_CHECKING:
     from crescando.compute.columns.dictionary import Dictionary
     from crescando.compute.columns.sort_keys import Mask
     from crescando.compute.expressions.constants import Constants
+    from crescando.compute.functions import cache
     from crescando.engine import validate
     from crescando.engine.digest import digest_columns
     from crescando.engine.join_plan import JoinPlan
@@ -133,6 +133,7 @@ if TYPE_CHECKING:
     from crescando.engine.storage.vacuum import trim_strings, vacuum_steps
 else:
     lazy_import(globals(), "crescando.compute.expressions.constants", "Constants")
+    lazy_import(globals(), "crescando.compute.functions", "cache")
     lazy_import(globals(), "crescando.engine", "validate")
     lazy_import(globals(), "crescando.engine.digest", "digest_columns")
     lazy_import(globals(), "crescando.engine.join_plan", "JoinPlan")
@@ -883,7 +884,7 @@ class ScanEngine:
         pool.add_cache(self._shapes.kept, is_cheap=True, is_lasting=True)
         pool.add_cache(resources.buffers, is_cheap=True)
         pool.add_cache(resources.memos)
-        pool.add_cache(RESULTS)
+        pool.add_cache(cache.RESULTS)
 
     def _execute_logged(
         self,

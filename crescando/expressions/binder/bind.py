@@ -18,7 +18,7 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import partial, reduce
 from types import NoneType
-from typing import Any, TypeGuard
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -27,6 +27,7 @@ from crescando.catalog.datatypes.precisions import ROUNDING
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.catalog.sources import require_current
 from crescando.common.dates import dt
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.scaled import UNITS_MAX
 from crescando.compute.functions import FUNCTIONS, plugins
 from crescando.compute.statement.functions import (
@@ -39,17 +40,8 @@ from crescando.compute.statement.functions import (
 )
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
-from crescando.expressions.binder import wide
 from crescando.expressions.binder.bounds import folded, is_constant
-from crescando.expressions.binder.intervals import (
-    INTERVAL_TYPE,
-    SHIFTED,
-    TIME_TYPE,
-    interval_arithmetic,
-    interval_of,
-)
 from crescando.expressions.binder.spelled import all_spellings, only_spelling, returns_form
-from crescando.expressions.binder.sql_calls import ESCAPING, guarded_pattern, has_backslash, lowered
 from crescando.expressions.binder.sql_operands import Converted, Lowered, TypedOperand, is_untyped_list
 from crescando.expressions.binder.time_ranges import as_range
 from crescando.expressions.draws import DRAWS, new_seed
@@ -70,7 +62,6 @@ from crescando.expressions.expression import (
     conjuncts,
     resolve,
 )
-from crescando.expressions.interval import DAY_US, UNITS, parts_of, steps_of
 from crescando.expressions.parameters import (
     NOW,
     UNBOUND,
@@ -88,8 +79,6 @@ from crescando.expressions.parameters import (
     type_constant,
     type_list,
 )
-from crescando.expressions.values.fitting import fitted_value
-from crescando.expressions.values.spellings import canonical_constant, canonical_term
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 from crescando.sql.clock import CLOCK, LATER_CLOCKS, current_time
 from crescando.sql.column_input import ColumnInput, input_of, precision_of
@@ -107,6 +96,15 @@ from crescando.sql.constant import (
     scale_of,
     units_of,
 )
+
+if TYPE_CHECKING:
+    from crescando.expressions import interval
+    from crescando.expressions.binder import intervals, sql_calls, wide
+    from crescando.expressions.values import fitting, spellings
+else:
+    lazy_import(globals(), "crescando.expressions", "interval")
+    lazy_import(globals(), "crescando.expressions.binder", "intervals", "sql_calls", "wide")
+    lazy_import(globals(), "crescando.expressions.values", "fitting", "spellings")
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _NO_TABLE = TableSchema("", (), "")
@@ -208,13 +206,13 @@ class Binder:
         if not term.type.descriptor.canonical:
             return term
         if isinstance(term, Parameter):
-            slot, canonical = self.slots[term.index], partial(canonical_constant, term.type)
+            slot, canonical = self.slots[term.index], partial(spellings.canonical_constant, term.type)
             convert = _Untyped(None, slot.source, slot.convert).converted(canonical).convert
             stored = slot.stored and term.type.descriptor.canonical(slot.stored)
             self.slots[term.index] = replace(slot, stored=stored, convert=convert, peer_type=term.type)
             return term
         is_canonical = isinstance(term, ColumnRef) and self._columns[term.column].is_canonical
-        return term if is_canonical else canonical_term(term)
+        return term if is_canonical else spellings.canonical_term(term)
 
     def comparison_key(self, expression: Expr) -> Expr:
         """Return an expression, or its canonical form if its type can store equal values differently."""
@@ -250,7 +248,7 @@ class Binder:
             if kind is DataType.BOOL:
                 bound = bound.converted(partial(compared, kind))
             elif column.max_length or column.enum:
-                bound = bound.converted(partial(fitted_value, self._schema.name, column))
+                bound = bound.converted(partial(fitting.fitted_value, self._schema.name, column))
             return self._as_assigned(bound, column)
         if is_assignable(kind, bound.type):
             if column.enum:
@@ -538,8 +536,8 @@ class Binder:
         op, args = expression.op, expression.args
         if op.startswith(SQL):
             return self._bind(self._meaning(expression))
-        if op.startswith(ESCAPING):
-            return self._like(op.removeprefix(ESCAPING), args)
+        if op.startswith(sql_calls.ESCAPING):
+            return self._like(op.removeprefix(sql_calls.ESCAPING), args)
         if op in DRAWS:
             return self._draw(expression)
         if op in CLOCKS or op in LATER_CLOCKS:
@@ -556,7 +554,9 @@ class Binder:
                 )
             with self._decimal_context(expression):
                 left, right = map(self._compared, sides := _without_difference(*args))
-            if sides[0] is not args[0] and any(getattr(x, "type", None) is TIME_TYPE for x in (left, right)):
+            if sides[0] is not args[0] and any(
+                getattr(x, "type", None) is intervals.TIME_TYPE for x in (left, right)
+            ):
                 # The rewritten sum would wrap around midnight.
                 raise TypeMismatchError("times can be subtracted only in an SQL statement")
             comparison = self._comparison(op, left, right, expression)
@@ -569,19 +569,23 @@ class Binder:
         if plugins.is_plugin(op):
             return self._plugin_call(expression)
         if op.startswith(INTERVAL):
-            return self._interval(parts_of(expression))
-        if op in ("+", "-", "date_add") and (parts := parts_of(args[1])):
+            return self._interval(interval.parts_of(expression))
+        if op in ("+", "-", "date_add") and (parts := interval.parts_of(args[1])):
             return self._add_interval(args[0], parts, -1 if op == "-" else 1)
-        if op == "+" and (parts := parts_of(args[0])):
+        if op == "+" and (parts := interval.parts_of(args[0])):
             return self._add_interval(args[1], parts, 1)
         bound = list(map(self._compared if op in ("like", "ilike") else self._bind, args))
-        if op in ("+", "-") and _is_unbound(bound[1]) and getattr(bound[0], "type", None) in SHIFTED:
-            bound[1], self.has_guessed = self._as_term(bound[1], INTERVAL_TYPE), True
+        if (
+            op in ("+", "-")
+            and _is_unbound(bound[1])
+            and getattr(bound[0], "type", None) in intervals.SHIFTED
+        ):
+            bound[1], self.has_guessed = self._as_term(bound[1], intervals.INTERVAL_TYPE), True
         if op in _ARITHMETIC and any(map(_is_interval, bound)):
             peer_type = DataType.TIMESTAMP if op in ("+", "-") else DataType.FLOAT64
             operands = [self._as_term(x, None if _is_naive(x) or _is_date(x) else peer_type) for x in bound]
             self.has_guessed |= any(map(_is_unbound, bound))
-            return interval_arithmetic(op, operands)
+            return intervals.interval_arithmetic(op, operands)
         if (op == "widen" or any(map(_is_wide, bound))) and (found := self._wide_call(op, bound)) is not None:
             return found
         if op in ("+", "-") and (shifted := self._date_arithmetic(op, bound)) is not None:
@@ -593,7 +597,7 @@ class Binder:
         if op == "nullif" and isinstance(bound[1], _Untyped) and not isinstance(bound[0], _Untyped):
             bound[1] = bound[1].converted(partial(compared, bound[0].type))
         terms = self._arguments(op, list(map(self._as_string, bound)) if op == "concat" else bound)
-        if op == "nullif" and terms != (keys := tuple(map(canonical_term, _comparable(*terms)))):
+        if op == "nullif" and terms != (keys := tuple(map(spellings.canonical_term, _comparable(*terms)))):
             null = self._typed(Literal(None), terms[0].type)
             return _apply("case", _apply("=", *keys), null, terms[0])
         if op == "date_diff":
@@ -609,7 +613,7 @@ class Binder:
         """Return an `sql_call` in the engine's operators."""
         if id(call) not in self._lowered:
             self.has_guessed |= any(key not in self._values for key in placeholders([call]))
-            self._lowered[id(call)] = call, lowered(call, list(map(self._typed_operand, call.args)))
+            self._lowered[id(call)] = call, sql_calls.lowered(call, list(map(self._typed_operand, call.args)))
         _, meaning = self._lowered[id(call)]
         self.is_reusable &= meaning.is_reusable
         return meaning.expression
@@ -634,8 +638,8 @@ class Binder:
         """Bind a match whose escape character is the backslash, which most constant patterns lack."""
         string, pattern = self._arguments(op, list(map(self._compared, args)))
         if isinstance(pattern, Parameter):
-            slot = self.slots[pattern.index] = guarded_pattern(self.slots[pattern.index])
-            if not has_backslash(slot.stored):
+            slot = self.slots[pattern.index] = sql_calls.guarded_pattern(self.slots[pattern.index])
+            if not sql_calls.has_backslash(slot.stored):
                 return _apply(op, string, pattern)
         return _apply(op, string, pattern, self._typed(Literal("\\"), None))
 
@@ -798,11 +802,15 @@ class Binder:
         terms = []
         for unit, amount in parts:
             if isinstance(count := self._bind(amount), _Untyped):
-                terms.append(self._as_term(count.converted(partial(interval_of, unit)), INTERVAL_TYPE))
+                terms.append(
+                    self._as_term(
+                        count.converted(partial(intervals.interval_of, unit)), intervals.INTERVAL_TYPE
+                    )
+                )
             else:
-                one = self._typed(Literal(interval_of(unit, 1)), None)
-                terms.append(interval_arithmetic("*", (one, count)))
-        return reduce(lambda *pair: interval_arithmetic("+", pair), terms)
+                one = self._typed(Literal(intervals.interval_of(unit, 1)), None)
+                terms.append(intervals.interval_arithmetic("*", (one, count)))
+        return reduce(lambda *pair: intervals.interval_arithmetic("+", pair), terms)
 
     def _add_interval(self, moment: Expr, parts: Sequence[tuple[str, Expr]], sign: int) -> Term:
         """Add an interval. Months are summed and added first, so that the day is clamped only once."""
@@ -810,16 +818,16 @@ class Binder:
         self.has_guessed |= _is_unbound(bound)
         term = self._as_term(bound, None if _is_date(bound) or _is_naive(bound) else DataType.TIMESTAMP)
         if term.type not in TEMPORAL:
-            return interval_arithmetic("+" if sign > 0 else "-", (term, self._interval(parts)))
+            return intervals.interval_arithmetic("+" if sign > 0 else "-", (term, self._interval(parts)))
         totals: dict[str, Term] = {}
         for unit, amount in parts:
-            op, factor = UNITS[unit]
+            op, factor = interval.UNITS[unit]
             if op == "date_add" and term.type.is_timestamp:
-                op, factor = "add_micros", factor * DAY_US
+                op, factor = "add_micros", factor * interval.DAY_US
             count = self._bind(amount)
             if isinstance(count, _Untyped):
                 count = self._as_parameter(
-                    count.converted(partial(steps_of, sign * factor, unit)), DataType.INT64
+                    count.converted(partial(interval.steps_of, sign * factor, unit)), DataType.INT64
                 )
             elif count.type.is_integer:
                 count = _apply("*", count, self._typed(Literal(sign * factor), None))
@@ -1088,9 +1096,9 @@ def _read_clock(reading: Callable[[dt.datetime], Constant], moment: Constant) ->
 
 def _without_difference(left: Expr, right: Expr) -> tuple[Expr, Expr]:
     """Rewrite the sides of ``a - b > interval`` as those of ``a > b + interval``."""
-    if isinstance(left, Call) and left.op == "-" and parts_of(right):
+    if isinstance(left, Call) and left.op == "-" and interval.parts_of(right):
         return left.args[0], left.args[1] + right
-    if isinstance(right, Call) and right.op == "-" and parts_of(left):
+    if isinstance(right, Call) and right.op == "-" and interval.parts_of(left):
         return right.args[1] + left, right.args[0]
     return left, right
 
@@ -1137,7 +1145,7 @@ def _is_unbound(bound: Term | _Untyped) -> bool:
 def _is_interval(bound: Term | _Untyped) -> bool:
     if isinstance(bound, _Untyped):
         return isinstance(bound.value, dt.timedelta)
-    return bound.type is INTERVAL_TYPE
+    return bound.type is intervals.INTERVAL_TYPE
 
 
 def _is_date(bound: Term | _Untyped) -> bool:

@@ -12,22 +12,27 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
 from types import NoneType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from crescando.catalog.datatypes import TYPES
 from crescando.catalog.datatypes.datetimes import days, microseconds
 from crescando.common.dates import dt
+from crescando.common.lazy import lazy_import
 from crescando.expressions.binder.spelled import only_spelling
 from crescando.expressions.draws import new_seed
 from crescando.expressions.exact import compared
 from crescando.expressions.parameters import NOW, Rebind, Slot, fill_slot, literal_type
-from crescando.expressions.values.fitting import fitted_value
 from crescando.schema import DataType
 from crescando.sql.clock import current_time
 from crescando.sql.column_input import form_of
 from crescando.sql.constant import INTEGER_RANGE, AssumedUtc, Numeral, UuidString, physical, units_of
+
+if TYPE_CHECKING:
+    from crescando.expressions.values import fitting
+else:
+    lazy_import(globals(), "crescando.expressions.values", "fitting")
 
 Signature = tuple[type, ...]
 """The exact types of an operation's values, in order."""
@@ -117,7 +122,7 @@ def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
         limit = slot.target.max_length
         if form := form_of(slot.target):
             return partial(_normal_string, slot, form.is_normal, limit or sys.maxsize)
-        if getattr(slot.convert, "func", None) is fitted_value:
+        if getattr(slot.convert, "func", None) is fitting.fitted_value:
             if slot.target.enum:
                 labels = slot.target.enum.ranks
                 return lambda value: value if value in labels else fill_slot(slot, value)

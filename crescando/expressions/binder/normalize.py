@@ -6,12 +6,13 @@ checked when the parameters are filled. The functions that replace constants wit
 in the same order as those that extract them. An `Uncacheable` statement is bound at every call.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import replace
 from types import NoneType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from crescando.expressions.binder.group_filters import WantedGroups
 from crescando.expressions.binder.template import AggregateCall, Template
 from crescando.expressions.expression import (
     Aliased,
@@ -25,6 +26,9 @@ from crescando.expressions.expression import (
     lit,
 )
 from crescando.expressions.parameters import Value
+
+if TYPE_CHECKING:
+    from crescando.expressions.binder.group_filters import WantedGroups
 
 CONSTANTS_MAX = 64
 """A statement with more constants is unlikely to recur, and is not cached."""

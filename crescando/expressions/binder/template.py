@@ -5,14 +5,17 @@ shape that engines execute, and the source (`Slot`) of each parameter. `Prepared
 shape passes the engine's validator here, so errors are reported before anything is sent.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.common.slices import yielding_slices
 from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.partition import carries_positions
@@ -32,8 +35,6 @@ from crescando.engine.validate import validate_shape, with_name_check
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.expressions.binder.bind import Binder
 from crescando.expressions.binder.fast_bind import FastFill, fast_fill, signature_of
-from crescando.expressions.binder.generated import generated_error, generated_from, with_generated_assignments
-from crescando.expressions.binder.group_filters import WantedGroups, bind_group_filter
 from crescando.expressions.binder.key_ranges import RangeResolver
 from crescando.expressions.binder.sizes import are_all_short, are_short, checked_size
 from crescando.expressions.expression import ColumnName, Expr, Identifier
@@ -50,6 +51,23 @@ from crescando.roles.protocol.requests import REQUEST_BYTES_MAX, Isolation, Requ
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.clock import current_time
 from crescando.types import KeyRange
+
+if TYPE_CHECKING:
+    from crescando.expressions.binder.generated import (
+        generated_error,
+        generated_from,
+        with_generated_assignments,
+    )
+    from crescando.expressions.binder.group_filters import WantedGroups, bind_group_filter
+else:
+    lazy_import(
+        globals(),
+        "crescando.expressions.binder.generated",
+        "generated_error",
+        "generated_from",
+        "with_generated_assignments",
+    )
+    lazy_import(globals(), "crescando.expressions.binder.group_filters", "bind_group_filter")
 
 Params = Sequence[object] | Mapping[str, object]
 """Values for placeholders: in order, or by name."""

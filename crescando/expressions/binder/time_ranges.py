@@ -5,22 +5,31 @@ values are integers, so ``f(at) > x`` is ``f(at) >= x + 1``, and the other compa
 Calendar functions and time zones are inverted here, and the arithmetic on epochs below them in `epochs`.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.datatypes.registry import DataError
-from crescando.catalog.datatypes.temporal.fields import truncated
 from crescando.catalog.datatypes.temporal.units import DAY, MICROS, MONTHS, civil, day_number
-from crescando.catalog.datatypes.temporal.zones import Zone, zone_of
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.functions import TEMPORAL, TRUNC_UNITS
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.expressions.binder.bounds import computed_slot, formula_of, is_constant
-from crescando.expressions.binder.epochs import epoch_conversion
 from crescando.expressions.parameters import Rebind, Slot, literal_type
 from crescando.schema import DIGITS_MAX, DataType
+
+if TYPE_CHECKING:
+    from crescando.catalog.datatypes.temporal.fields import truncated
+    from crescando.catalog.datatypes.temporal.zones import Zone, zone_of
+    from crescando.expressions.binder.epochs import epoch_conversion
+else:
+    lazy_import(globals(), "crescando.catalog.datatypes.temporal.fields", "truncated")
+    lazy_import(globals(), "crescando.catalog.datatypes.temporal.zones", "zone_of")
+    lazy_import(globals(), "crescando.expressions.binder.epochs", "epoch_conversion")
 
 _BOUNDS = {">=": {">=": 0}, ">": {">=": 1}, "<": {"<": 0}, "<=": {"<": 1}, "=": {">=": 0, "<": 1}}
 """For each comparison, those of the column, with what is added to the constant for each."""

@@ -17,7 +17,16 @@ from crescando.schema import TableSchema
 from crescando.sql.aggregates import SIGNATURES
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import frame_types, locales, loose_constants, meanings, operators, rules, values
+from crescando.sql.postgres import (
+    frame_types,
+    locales,
+    loose_constants,
+    meanings,
+    operators,
+    rows,
+    rules,
+    values,
+)
 from crescando.sql.postgres.as_written import unnormalised_types, without_padding
 from crescando.sql.postgres.bound_values import Meaning, Strength
 from crescando.sql.postgres.literals import unsupported
@@ -44,13 +53,13 @@ from crescando.sql.search_path import Name
 from crescando.sql.tree import BINARY, COMPARISON_SYMBOLS, Node, binary, connected, identifier, literal
 
 if TYPE_CHECKING:
-    from crescando.sql.postgres import arrays, branches, long_lists, overloads, rows
+    from crescando.sql.postgres import arrays, branches, long_lists, overloads
     from crescando.sql.postgres.quantifiers import quantified
     from crescando.sql.postgres.source_bodies import InlinedCall
     from crescando.sql.postgres.source_checks import SourceChecks
     from crescando.sql.postgres.source_domains import array_of, common_domain
 else:
-    lazy_import(globals(), "crescando.sql.postgres", "arrays", "branches", "long_lists", "overloads", "rows")
+    lazy_import(globals(), "crescando.sql.postgres", "arrays", "branches", "long_lists", "overloads")
     lazy_import(globals(), "crescando.sql.postgres.quantifiers", "quantified")
     lazy_import(globals(), "crescando.sql.postgres.source_checks", "SourceChecks")
     lazy_import(globals(), "crescando.sql.postgres.source_domains", "array_of", "common_domain")

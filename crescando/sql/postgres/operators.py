@@ -1,13 +1,11 @@
 """PostgreSQL's operators."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
-from crescando.sql.postgres import as_written, loose_constants, meanings, numerics, rules
+from crescando.sql.postgres import as_written, loose_constants, meanings, numerics, rows, rules
 from crescando.sql.postgres.bound_values import Meaning
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
@@ -37,11 +35,6 @@ from crescando.sql.postgres.values import (
     verbatim,
 )
 from crescando.sql.tree import Node, binary, connected, function, literal
-
-if TYPE_CHECKING:
-    from crescando.sql.postgres import rows
-else:
-    lazy_import(globals(), "crescando.sql.postgres", "rows")
 
 _CONCATENATED = frozenset({"number", "bool", "time"})
 """The categories that ``||`` converts to text even without a string operand, unlike in PostgreSQL."""

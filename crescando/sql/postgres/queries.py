@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError
-from crescando.sql.postgres import frame_types, meanings, row_addresses, rules
+from crescando.sql.postgres import frame_types, meanings, row_addresses, rows, rules
 from crescando.sql.postgres.any_case import respelled
 from crescando.sql.postgres.bound_values import is_draw, is_same
 from crescando.sql.postgres.functions import duration
@@ -62,13 +62,13 @@ from crescando.sql.tree import (
 )
 
 if TYPE_CHECKING:
-    from crescando.sql.postgres import json_groups, rows
+    from crescando.sql.postgres import json_groups
     from crescando.sql.postgres.presence import with_presence
     from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
     from crescando.sql.postgres.source_domains import common_domain
     from crescando.sql.postgres.traversal import Traversal
 else:
-    lazy_import(globals(), "crescando.sql.postgres", "json_groups", "rows")
+    lazy_import(globals(), "crescando.sql.postgres", "json_groups")
     lazy_import(globals(), "crescando.sql.postgres.presence", "with_presence")
     lazy_import(globals(), "crescando.sql.postgres.recursion", "in_dependency_order", "recursive_union")
     lazy_import(globals(), "crescando.sql.postgres.source_domains", "common_domain")

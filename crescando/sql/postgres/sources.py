@@ -15,7 +15,7 @@ from crescando.schema import TableSchema
 from crescando.sql import information_schema
 from crescando.sql.clock import CLOCK
 from crescando.sql.dialects import SYSTEM_SCHEMAS
-from crescando.sql.postgres import frame_types, functions, locales, meanings, operators, rules
+from crescando.sql.postgres import frame_types, functions, locales, meanings, operators, rows, rules
 from crescando.sql.postgres.calls import CallBinder
 from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
@@ -35,14 +35,14 @@ from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, connected, function, identifier, literal, table_alias
 
 if TYPE_CHECKING:
-    from crescando.sql.postgres import json_records, rows
+    from crescando.sql.postgres import json_records
     from crescando.sql.postgres.sampling import sampled
     from crescando.sql.postgres.sequences import sequence_row
     from crescando.sql.postgres.sets import as_value, ordinals, unnested
     from crescando.sql.postgres.source_checks import check_settings_read
     from crescando.sql.postgres.source_domains import common_domain
 else:
-    lazy_import(globals(), "crescando.sql.postgres", "json_records", "rows")
+    lazy_import(globals(), "crescando.sql.postgres", "json_records")
     lazy_import(globals(), "crescando.sql.postgres.sampling", "sampled")
     lazy_import(globals(), "crescando.sql.postgres.sequences", "sequence_row")
     lazy_import(globals(), "crescando.sql.postgres.sets", "as_value", "ordinals", "unnested")
