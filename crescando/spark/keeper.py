@@ -144,7 +144,7 @@ class Keeper:
         held = set()
         for target, own in by_target.items():
             with suppress(CrescandoError), connected(target, TIMEOUT_S) as store:
-                ask, end_s = store._dispatcher.backend.ask_pinned, time.monotonic() + TIMEOUT_S
+                ask, end_s = store._dispatcher.backend.snapshots.ask, time.monotonic() + TIMEOUT_S
                 commands = (ReleasePin(x.pin) if is_kept is None else KeepPin(x.pin, is_kept) for x in own)
                 replies = [
                     (command.pin, ask(holder, command))

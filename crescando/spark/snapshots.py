@@ -128,7 +128,7 @@ class Snapshot(msgspec.Struct, frozen=True):
         if (store := open_connection(self.target)) is not None:
             with suppress(CrescandoError):
                 for holder in self.ticket.holders:
-                    store._dispatcher.backend.ask_pinned(holder, ReleasePin(self.ticket.pin))
+                    store._dispatcher.backend.snapshots.ask(holder, ReleasePin(self.ticket.pin))
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)

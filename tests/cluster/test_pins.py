@@ -223,14 +223,14 @@ def test_a_pin_without_a_confirmation_reports_that(monkeypatch):
 def test_what_is_pinned_when_nobody_waits_any_more_is_let_go_of(monkeypatch: pytest.MonkeyPatch) -> None:
     with with_counters(storages=2, replication=2) as store:
         backend = store._dispatcher.backend
-        order, told = backend.pin, []
+        order, told = backend.snapshots.pin, []
 
         def tell_late(tables: tuple[int, ...], lease_s: float) -> Any:
             late: Future[Any] = Future()
             told.append((late, order(tables, lease_s).result(60.0)))
             return late
 
-        monkeypatch.setattr(backend, "pin", tell_late)
+        monkeypatch.setattr(backend.snapshots, "pin", tell_late)
         with pytest.raises(DeadlineError):
             store.pin("counters", timeout_s=0.5)
         assert eventually(lambda: n_pins(store) == 2)

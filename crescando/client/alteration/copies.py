@@ -122,7 +122,7 @@ def begin_insertion(
     begin, names = make_begin(
         table, job=job, epoch=None, write=write, rule=rule, columns=columns, lease_s=lease_s
     )
-    load, _ = wait(result_steps(dispatcher.backend.begin_load(begin)), timeout_s, what="the start of a load")
+    load, _ = wait(result_steps(dispatcher.backend.loads.begin(begin)), timeout_s, what="the start of a load")
     ticket = LoadTicket(
         load, table.name, table.id, table.version, job, begin.epoch, write, rule, names, lease_s
     )

@@ -66,7 +66,7 @@ class PagedPin:
 
 def pin_for_pages(dispatcher: Dispatcher, table: int, load: LoadId | None = None) -> Steps[PagedPin | None]:
     """Pin a table, or the rows that a load has staged for it. Return None if an engine has no pins."""
-    taken = dispatcher.backend.pin_for_pages(table, load, LEASE_S)
+    taken = dispatcher.backend.snapshots.pin_for_pages(table, load, LEASE_S)
     yield taken
     try:
         replicas = taken.result()
@@ -94,7 +94,7 @@ class Pages:
             return None
         part = self._parts[0]
         fetch = FetchPinned(self._ticket.pin, *self._encoded, part.key_range, 1, 0, offset, self._reader)
-        return self._dispatcher.backend.ask_pinned(part.owners[0], fetch)
+        return self._dispatcher.backend.snapshots.ask(part.owners[0], fetch)
 
     def next(self) -> Steps[tuple[Column, ...] | None]:
         """Return a page with at least one row, or None at the end."""

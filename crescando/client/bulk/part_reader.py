@@ -60,7 +60,7 @@ def keep_alive(dispatcher: Dispatcher, ticket: PinTicket) -> None:
     if dispatcher.renewals.is_due(ticket.pin, ticket.lease_s):
         for holder in ticket.holders:
             # Replies are ignored: a read reports a lost pin anyway.
-            dispatcher.backend.ask_pinned(holder, RenewPin(ticket.pin, ticket.lease_s))
+            dispatcher.backend.snapshots.ask(holder, RenewPin(ticket.pin, ticket.lease_s))
 
 
 @dataclass(slots=True)
@@ -144,7 +144,7 @@ class PartReader:
         fetch = FetchPinned(
             self._ticket.pin, shape, parameters, part.key_range, part.n_strips, *place, self._number
         )
-        self._fetched = self._dispatcher.backend.ask_pinned(self._owners[0], fetch)
+        self._fetched = self._dispatcher.backend.snapshots.ask(self._owners[0], fetch)
 
     def begin(self) -> None:
         """Receive the first page. From then on, the replica preserves the rest of the read."""

@@ -253,11 +253,11 @@ def _try_to_pin(
     dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float | None, deadline: _Deadline
 ) -> Pinned:
     backend = dispatcher.backend
-    taken = backend.pin(ids, lease_s or LEASE_S_DEFAULT)
+    taken = backend.snapshots.pin(ids, lease_s or LEASE_S_DEFAULT)
     try:
         replicas, members = deadline.wait(taken), deadline.wait(backend.config.holders())
         replicas.is_kept = lease_s is None
-        if not is_done_within(confirmed := backend.confirm_pin(replicas), deadline.left_s()):
+        if not is_done_within(confirmed := backend.snapshots.confirm(replicas), deadline.left_s()):
             missing = ", ".join(str(each) for each in members if each not in replicas.holdings)
             raise DeadlineError(
                 "timed out waiting for a replica of every range to confirm the pin: "
@@ -386,7 +386,7 @@ def _broadcast(
     """Send a command to all `processes`; return each one's response, or its error or timeout."""
     end_s = time.monotonic() + min(checked_timeout(timeout_s, dispatcher.timeout_s), wait_s)
     dispatcher.check_entry()
-    futures = {process: dispatcher.backend.ask_pinned(process, command) for process in processes}
+    futures = {process: dispatcher.backend.snapshots.ask(process, command) for process in processes}
     answers: dict[ProcessId, PinResponse | CrescandoError] = {}
     for process, future in futures.items():
         if is_done_within(future, end_s - time.monotonic()):

@@ -76,14 +76,14 @@ class Snapshot:
     def borrowed(dispatcher: Dispatcher, lent: bytes) -> Snapshot:
         """Return the state that another client has lent."""
         pin = PinReplicas.decode(lent)
-        dispatcher.backend.keep_pin(pin)
+        dispatcher.backend.snapshots.keep(pin)
         return Snapshot(dispatcher, pin)
 
     def restrict(self, shape: bytes) -> None:
         """Declare that it will serve only the pages of one read, given its encoded shape."""
 
         def exchange_references() -> None:
-            self._dispatcher.backend.restrict_snapshot(self._pin, shape)
+            self._dispatcher.backend.snapshots.restrict(self._pin, shape)
             shares, self._shares, self._shape = self._shares, [self._pin], shape
             if shares.pop() is not None:
                 release_pin(self._dispatcher, self._pin)
@@ -142,7 +142,7 @@ def take_snapshot(dispatcher: Dispatcher, tables: Collection[int] = ()) -> Steps
         If there is no room for it, or some key range has no replica that confirms it.
     """
     dispatcher.home.check_usable()
-    taken = dispatcher.backend.take_snapshot(LEASE_S, tuple(sorted({*tables})))
+    taken = dispatcher.backend.snapshots.take(LEASE_S, tuple(sorted({*tables})))
     try:
         yield taken
     except BaseException:
@@ -166,4 +166,4 @@ def release_pin(dispatcher: Dispatcher, pin: PinReplicas, shape: bytes = b"") ->
     """Drop a reference to a pin without waiting, even if the session has ended."""
     if not dispatcher.is_forked:
         with suppress(ClosedError, RuntimeError):  # The store has stopped, or the interpreter is exiting.
-            dispatcher.backend.release_snapshot(pin, shape)
+            dispatcher.backend.snapshots.release(pin, shape)

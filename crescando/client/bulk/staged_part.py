@@ -293,7 +293,7 @@ class StagedPart:
             return
         if self._dispatcher.renewals.is_due(self.ticket.load, self.ticket.lease_s):
             # The result is ignored: if the load has ended, the next chunk reports it.
-            self._dispatcher.backend.renew_load(self.ticket.load)
+            self._dispatcher.backend.loads.renew(self.ticket.load)
 
     def _send_all(self, timeout_s: float | None) -> None:
         """Send all unsent chunks, blocking while too much is in flight."""

@@ -282,6 +282,83 @@ class OutOfBand(Protocol):
         ...
 
 
+class Loads(Protocol):
+    """The part of a `Backend` that controls atomic loads. Their rows and commits are data operations."""
+
+    @changing
+    @ordered
+    def begin(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
+        """Begin an atomic load; the result is its id, and whether its job has already committed the epoch."""
+        ...
+
+    @changing
+    def renew(self, load: LoadId) -> Future[None]:
+        """Renew a load's lease."""
+        ...
+
+    @changing
+    def close(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
+        """End the staging of a load, in preparation for its commit."""
+        ...
+
+    @changing
+    def abort(self, load: LoadId) -> Future[None]:
+        """Abort a load, discarding its staged rows."""
+        ...
+
+    def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
+        """Fetch the records of a job that is known to have committed this epoch or a later one."""
+        ...
+
+
+class Snapshots(Protocol):
+    """The part of a `Backend` that takes, keeps and releases pins."""
+
+    @ordered
+    def take(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
+        """Pin all tables for a transaction, or some `tables` for one statement that is read in pages.
+
+        The result is None if the store cannot serve reads of pins.
+        """
+        ...
+
+    @ordered
+    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
+        """Pin the tables with these catalog ids for any session; done when the pin is stable."""
+        ...
+
+    def confirm(self, pin: PinReplicas) -> Future[Any]:
+        """Add the holders to such a pin; done when every range has one, unless it is released before."""
+        ...
+
+    def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
+        """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
+        ...
+
+    def ask(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
+        """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
+        ...
+
+    def keep(self, pin: PinReplicas) -> None:
+        """Keep a pin that another client has taken, until it is released here."""
+        ...
+
+    def restrict(self, pin: PinReplicas, shape: bytes) -> None:
+        """Add a reference to a pin, for the pages of one read. Once only such remain, storage narrows it."""
+        ...
+
+    def release(self, pin: PinReplicas, shape: bytes = b"") -> None:
+        """Release a pin, or its reference for a `shape`; safe to call from a finalizer."""
+        ...
+
+    def before_handover(self, method: Callable[[], bool]) -> None:
+        """Call a bound method, for as long as its object exists, before a shared directory's holder exits.
+
+        The call is in the loop's thread, and returns whether it has begun to read a snapshot.
+        """
+        ...
+
+
 class Sequences(Protocol):
     """The part of a `Backend` that issues the values of sequences and identity columns."""
 
@@ -508,6 +585,16 @@ class Backend(Protocol):
         ...
 
     @property
+    def loads(self) -> Loads:
+        """The control of atomic loads."""
+        ...
+
+    @property
+    def snapshots(self) -> Snapshots:
+        """The pins of transactions, statements and tickets."""
+        ...
+
+    @property
     def sequences(self) -> Sequences:
         """The counters of sequences and identity columns."""
         ...
@@ -517,41 +604,6 @@ class Backend(Protocol):
         """The session's identity in the cluster. Its named locks have ended if this has changed."""
         ...
 
-    def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
-        """Begin an atomic load; the result is its id, and whether its job has already committed the epoch."""
-        ...
-
-    def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
-        """Fetch the records of a job that is known to have committed this epoch or a later one."""
-        ...
-
-    def renew_load(self, load: LoadId) -> Future[None]:
-        """Renew a load's lease."""
-        ...
-
-    def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
-        """End the staging of a load, in preparation for its commit."""
-        ...
-
-    def abort_load(self, load: LoadId) -> Future[None]:
-        """Abort a load, discarding its staged rows."""
-        ...
-
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
-        """Pin the tables with these catalog ids for any session; done when the pin is stable."""
-        ...
-
-    def confirm_pin(self, pin: PinReplicas) -> Future[Any]:
-        """Add the holders to such a pin; done when every range has one, unless it is released before."""
-        ...
-
-    def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
-        """Pin all tables for a transaction, or some `tables` for one statement that is read in pages.
-
-        The result is None if the store cannot serve reads of pins.
-        """
-        ...
-
     @property
     def is_remote(self) -> bool:
         """Whether it has connected to a cluster or a served store, whose processes may end at any time."""
@@ -559,29 +611,6 @@ class Backend(Protocol):
 
     def is_guest(self) -> bool:
         """Return whether another process holds its shared directory, and so may end without warning."""
-        ...
-
-    def before_handover(self, method: Callable[[], bool]) -> None:
-        """Call a bound method, for as long as its object exists, when that process prepares to exit.
-
-        The call is in the loop's thread, and returns whether it has begun to read a snapshot.
-        """
-        ...
-
-    def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
-        """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
-        ...
-
-    def keep_pin(self, pin: PinReplicas) -> None:
-        """Keep a pin that another client has taken, until it is released here."""
-        ...
-
-    def restrict_snapshot(self, pin: PinReplicas, shape: bytes) -> None:
-        """Add a reference to a pin, for the pages of one read. Once only such remain, storage narrows it."""
-        ...
-
-    def release_snapshot(self, pin: PinReplicas, shape: bytes = b"") -> None:
-        """Release a pin, or its reference for a `shape`; safe to call from a finalizer."""
         ...
 
     def session_timeout(self, timeout_s: float) -> float:
@@ -605,10 +634,6 @@ class Backend(Protocol):
         """Return the storage processes that are connected and not silent."""
         ...
 
-    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
-        """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
-        ...
-
     def close(self, timeout_s: float) -> None:
         """Refuse new work, wait up to `timeout_s` for the rest, and leave the cluster."""
         ...
@@ -619,9 +644,11 @@ PARTS: dict[str, type] = {
     "config": Configuration,
     "ddl": Ddl,
     "drafts": Drafts,
+    "loads": Loads,
     "out_of_band": OutOfBand,
     "partitioners": Partitioners,
     "sequences": Sequences,
+    "snapshots": Snapshots,
 }
 
 
@@ -646,6 +673,20 @@ class Intercepted:
 
 
 _FORMER = {
+    "begin_load": "loads.begin",
+    "renew_load": "loads.renew",
+    "close_load": "loads.close",
+    "abort_load": "loads.abort",
+    "job_writes": "loads.job_writes",
+    "take_snapshot": "snapshots.take",
+    "pin": "snapshots.pin",
+    "confirm_pin": "snapshots.confirm",
+    "pin_for_pages": "snapshots.pin_for_pages",
+    "ask_pinned": "snapshots.ask",
+    "keep_pin": "snapshots.keep",
+    "restrict_snapshot": "snapshots.restrict",
+    "release_snapshot": "snapshots.release",
+    "before_handover": "snapshots.before_handover",
     "preview": "drafts.preview",
     "stage": "drafts.stage",
     "defer_table": "drafts.defer_table",

@@ -11,9 +11,6 @@ from crescando.compute.statement.shape import Kind
 from crescando.errors import ReadOnlyError, SpecError
 from crescando.roles.protocol.requests import Request
 
-_CHANGING = frozenset({"abort_load", "begin_load", "close_load", "renew_load"})
-"""The backend's own methods, besides `submit_batch`, that change tables or their rows."""
-
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
     """Raise the error of a read-only session."""
@@ -137,5 +134,5 @@ class _ReadOnlyBackend:
         self.catalog, self.submit_batch = backend.catalog, backend.submit_batch
 
     def __getattr__(self, name: str) -> Any:
-        member = refuse_change if name in _CHANGING else getattr(self._backend, name)
+        member = getattr(self._backend, name)
         return Intercepted(member, CHANGING[name], refuse_change) if name in CHANGING else member

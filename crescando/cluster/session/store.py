@@ -988,7 +988,7 @@ class Session:
                 opened._keep()
             return opened
 
-        future = self._dispatcher.backend.begin_load(begin)
+        future = self._dispatcher.backend.loads.begin(begin)
         return ControlHandle(
             self._dispatcher, future, begun, f"the request to begin a load into table {table!r}"
         )

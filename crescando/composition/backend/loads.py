@@ -24,16 +24,16 @@ from crescando.schema import TableSchema
 from crescando.types import LoadId
 
 
-class LoadRequests(ClientDriver):
-    """The backend's methods that control atomic loads.
+class LoadRequests:
+    """The `Loads` of one session.
 
     Renewing, closing or aborting a load that is not open fails with `RefusedError`; the caller translates it.
     """
 
-    catalog: CatalogCache
-    config: ConfigRequests
+    def __init__(self, driver: ClientDriver, config: ConfigRequests, catalog: CatalogCache) -> None:
+        self._driver, self._config, self._catalog = driver, config, catalog
 
-    def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
+    def begin(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
         """Begin a load; the result is its id, and whether its job has already committed the epoch.
 
         The id is this client and the number of its `BeginLoad` message. Once that is stable, the
@@ -59,9 +59,9 @@ class LoadRequests(ClientDriver):
         def on_decided(completion: Completion) -> None:
             error = completion.error
             if error is None:
-                self.config.poll(done, is_begun)
+                self._config.poll(done, is_begun)
             elif isinstance(error, RefusedError) and error.reason.endswith(LOAD_OUTDATED):
-                self.catalog.poll(done, partial(resend, error))
+                self._catalog.poll(done, partial(resend, error))
             else:
                 fail(done, error)
 
@@ -74,15 +74,17 @@ class LoadRequests(ClientDriver):
                 fail(done, refusal)
             else:
                 begin = replace(begin, version=table.version)
-                self.catalog.schedule_for_table(table, start, done)
+                self._catalog.schedule_for_table(table, start, done)
             return True
 
         def start() -> None:
             message = BeginLoad(*(getattr(begin, name) for name in BeginLoad.__struct_fields__))
-            self.configure(message, on_decided, lambda number: loads.append(LoadId(self.core.me, number)))
+            self._driver.configure(
+                message, on_decided, lambda number: loads.append(LoadId(self._driver.core.me, number))
+            )
 
-        schema = next((each for each in self.catalog.tables.values() if each.id == begin.table), None)
-        self.catalog.schedule_for_table(schema, start, done)
+        schema = next((each for each in self._catalog.tables.values() if each.id == begin.table), None)
+        self._catalog.schedule_for_table(schema, start, done)
         return done
 
     def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
@@ -96,19 +98,19 @@ class LoadRequests(ClientDriver):
                 fail(done, LoadGoneError(f"the table of job {job!r} was dropped, truncated or rewritten"))
             return done.done()
 
-        self.schedule(partial(self.config.poll, done, is_recorded), done)
+        self._driver.schedule(partial(self._config.poll, done, is_recorded), done)
         return done
 
-    def renew_load(self, load: LoadId) -> Future[None]:
+    def renew(self, load: LoadId) -> Future[None]:
         """Renew a load's lease."""
-        return self.config.order(RenewLoad(load))
+        return self._config.order(RenewLoad(load))
 
-    def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
+    def close(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
         """End the staging of a load, in preparation for its commit."""
-        return self.config.order(CloseLoad(load, attempts))
+        return self._config.order(CloseLoad(load, attempts))
 
-    def abort_load(self, load: LoadId) -> Future[None]:
-        return self.config.order(AbortLoad(load))
+    def abort(self, load: LoadId) -> Future[None]:
+        return self._config.order(AbortLoad(load))
 
 
 def _conflict(begin: LoadBegin, config: StoreConfig) -> JobConflictError | None:

@@ -12,6 +12,7 @@ from crescando.common.threads import Future
 from crescando.composition.backend.catalog import CatalogCache, DdlRequests
 from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.drafts import DraftRequests
+from crescando.composition.backend.driver import ClientDriver
 from crescando.composition.backend.loads import LoadRequests
 from crescando.composition.backend.out_of_band import OutOfBandRequests
 from crescando.composition.backend.partitioners import PartitionerGate
@@ -26,8 +27,8 @@ from crescando.transport.base import Transport
 
 
 @former_names
-class LoopBackend(LoadRequests, SnapshotRequests):
-    """One client process on a store's event loop. The base classes provide one kind of request each."""
+class LoopBackend(ClientDriver):
+    """A driver together with the parts that send their requests through it."""
 
     def __init__(
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
@@ -38,6 +39,8 @@ class LoopBackend(LoadRequests, SnapshotRequests):
         self.ddl = DdlRequests(self.catalog)
         self.drafts = DraftRequests(self, self.catalog)
         self.out_of_band = OutOfBandRequests(self, self.catalog)
+        self.loads = LoadRequests(self, self.config, self.catalog)
+        self.snapshots = SnapshotRequests(self, loop, self.config, self.out_of_band)
         self.partitioners = PartitionerGate(self, loop, self.config, self.catalog)
         self.sequences = SequenceRequests(self, self.config)
         super().__init__(core, loop, transport, ended)
@@ -68,7 +71,7 @@ class LoopBackend(LoadRequests, SnapshotRequests):
         self._on_closed()
 
     def _leave(self, has_left: Future[None]) -> None:
-        self._release_snapshots()
+        self.snapshots.release_all()
         self.configure(Leave(self.core.me), lambda _: resolve(has_left, None))
 
     def _has_work(self) -> bool:

@@ -19,8 +19,10 @@ from crescando.client.futures.waiting import DefaultTimeout, outage_limit_s
 from crescando.client.locks.table import LOST
 from crescando.common.logs import get_logger
 from crescando.common.threads import Future
-from crescando.composition.backend.config import POLL_INTERVAL_S
-from crescando.composition.backend.driver import Callback
+from crescando.composition.backend.catalog import CatalogCache
+from crescando.composition.backend.config import POLL_INTERVAL_S, ConfigRequests
+from crescando.composition.backend.driver import Callback, ClientDriver
+from crescando.composition.backend.loads import LoadRequests
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.runtime.loop import LoopThread
 from crescando.composition.runtime.pump import Pump
@@ -80,6 +82,40 @@ class _Control:
 _Work = TokenBatch | _Control
 
 
+class WatchedLoads(LoadRequests):
+    """Also finds out which of the session's loads have ended while it was disconnected."""
+
+    def __init__(
+        self, driver: ClientDriver, loop: LoopThread, config: ConfigRequests, catalog: CatalogCache
+    ) -> None:
+        super().__init__(driver, config, catalog)
+        self._loop = loop
+        self.has_ended: dict[LoadId, bool] = {}
+        """The loads that the session has used, and whether each had ended when it last rejoined."""
+
+    def begin(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
+        """See `Loads.begin`."""
+        begun = super().begin(begin)
+        begun.add_done_callback(lambda _: None if begun.exception() else self._watch(begun.result()[0]))
+        return begun
+
+    def renew(self, load: LoadId) -> Future[None]:
+        """Renew a load, as every session does before it stages rows."""
+        self._watch(load)
+        return super().renew(load)
+
+    def on_rejoined(self, config: StoreConfig) -> None:
+        """Record which loads are no longer open."""
+        with self._loop.lock:
+            self.has_ended = {load: config.loads.find(load) is None for load in self.has_ended}
+
+    def _watch(self, load: LoadId) -> None:
+        with self._loop.lock:
+            self.has_ended.setdefault(load, False)
+            if len(self.has_ended) > LOADS_MAX:
+                del self.has_ended[next(iter(self.has_ended))]
+
+
 class ReconnectingBackend(LoopBackend):
     """A `LoopBackend` that replaces its client process when the cluster no longer knows it.
 
@@ -93,6 +129,7 @@ class ReconnectingBackend(LoopBackend):
     """
 
     core: SingleRunClient
+    loads: WatchedLoads
 
     def __init__(
         self,
@@ -110,12 +147,11 @@ class ReconnectingBackend(LoopBackend):
         self._controls: dict[int, _Control] = {}
         """Started control requests by token, so that unsent ones can be held again."""
         self._starting: _Control | None = None
-        self._loads: dict[LoadId, bool] = {}
-        """The loads that this session has used, and whether each had ended when it last rejoined."""
         self._rejoined: StoreConfig | None = None  # The configuration at the last reconnection.
         self._is_successor = self._is_ticking = self._is_searching = False
         self._absences = self._join_token = 0
         super().__init__(make_core(), loop, transport, ended)
+        self.loads = WatchedLoads(self, loop, self.config, self.catalog)
         self.locks.on_lost = self._reject_held_commits
         loop.call_threadsafe(partial(self._await_join, self.core))
 
@@ -204,7 +240,7 @@ class ReconnectingBackend(LoopBackend):
     def _stale_error(self, request: Request) -> Exception | None:
         """Return why a request that may predate a restart must not be sent."""
         step, config = request.load, self._rejoined
-        if step is not None and config is not None and self._loads.get(step.load):
+        if step is not None and config is not None and self.loads.has_ended.get(step.load):
             is_committed = isinstance(step, LoadEnd) and config.loads.is_repeat(
                 step.table, step.job, step.epoch
             )
@@ -278,24 +314,6 @@ class ReconnectingBackend(LoopBackend):
         self._controls.pop(completion.token, None)
         self._name_hosts(completion.error)
         return super()._complete(completion)
-
-    def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
-        """Begin a load; see `Backend.begin_load`."""
-        begun = super().begin_load(begin)
-        begun.add_done_callback(lambda _: None if begun.exception() else self._watch_load(begun.result()[0]))
-        return begun
-
-    def renew_load(self, load: LoadId) -> Future[None]:
-        """Renew a load, as every session does before it stages rows; see `Backend.renew_load`."""
-        self._watch_load(load)
-        return super().renew_load(load)
-
-    def _watch_load(self, load: LoadId) -> None:
-        """Check at each reconnection whether a load is still open."""
-        with self._loop.lock:
-            self._loads.setdefault(load, False)
-            if len(self._loads) > LOADS_MAX:
-                del self._loads[next(iter(self._loads))]
 
     # Replacing the client process.
 
@@ -406,8 +424,7 @@ class ReconnectingBackend(LoopBackend):
                 logger.info("the session has reconnected as %s", core.me)
                 self._rejoined = config
                 self.catalog.adopt(config)
-                with self._loop.lock:
-                    self._loads = {load: config.loads.find(load) is None for load in self._loads}
+                self.loads.on_rejoined(config)
 
         if not core.is_closed and self._pump.is_running:
             self._join_token = self._register(on_reply)

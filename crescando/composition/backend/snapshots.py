@@ -10,7 +10,7 @@ with each connection and each identity of the client, and withdraws it once the 
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import partial
 from math import inf
 from typing import NamedTuple
 from weakref import ref
@@ -20,6 +20,7 @@ from crescando.common.threads import Future
 from crescando.composition.backend.config import ConfigRequests
 from crescando.composition.backend.driver import ClientDriver
 from crescando.composition.backend.out_of_band import OutOfBandRequests
+from crescando.composition.runtime.loop import LoopThread
 from crescando.errors import ClosedError, PluginRefusedError, RefusedError
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.protocol.messages import PinRequest
@@ -55,27 +56,26 @@ EXTRA_REPLICAS_S = 1.0
 
 
 class Waiter(NamedTuple):
-    """A call of `take_snapshot`."""
+    """A call of `SnapshotRequests.take`."""
 
     message: Pin
     promise: Promise[PinReplicas | None]
 
 
-class SnapshotRequests(ClientDriver):
-    """The backend's methods for snapshots; `Backend` specifies them."""
+class SnapshotRequests:
+    """The `Snapshots` of one session."""
 
-    config: ConfigRequests
-    out_of_band: OutOfBandRequests
-    _waiters: tuple[Waiter, ...] = ()
-    """The calls that wait for their pins, oldest first. The loop's lock guards them."""
-    _is_pinning = _lacks_snapshots = _is_keeping = False
-
-    @cached_property
-    def _kept(self) -> dict[ref[PinReplicas], PinId]:
+    def __init__(
+        self, driver: ClientDriver, loop: LoopThread, config: ConfigRequests, out_of_band: OutOfBandRequests
+    ) -> None:
+        self._driver, self._loop, self._config, self._out_of_band = driver, loop, config, out_of_band
+        self._waiters: tuple[Waiter, ...] = ()
+        """The calls that wait for their pins, oldest first. The loop's lock guards them."""
+        self._is_pinning = self._lacks_snapshots = self._is_keeping = False
+        self._kept: dict[ref[PinReplicas], PinId] = {}
         """The pins that this client keeps. Only the loop's thread uses it."""
-        return {}
 
-    def take_snapshot(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
+    def take(self, lease_s: float, tables: tuple[int, ...] = ()) -> Promise[PinReplicas | None]:
         """Pin some tables, or all of them together with the other calls that wait."""
         promise: Promise[PinReplicas | None] = Promise()
         if self._lacks_snapshots:
@@ -83,7 +83,7 @@ class SnapshotRequests(ClientDriver):
             return promise
         with self._loop.lock:
             self._waiters += (Waiter(Pin(tables, lease_s, is_transactional=True), promise),)
-        self.hand_over(self._begin)
+        self._driver.hand_over(self._begin)
         return promise
 
     def before_handover(self, method: Callable[[], bool]) -> None:
@@ -92,19 +92,19 @@ class SnapshotRequests(ClientDriver):
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
         """Pin tables for the holders of a ticket; the message's sequence number identifies the pin."""
         pins: list[PinId] = []
-        stable = self.config.order(
-            Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number))
+        stable = self._config.order(
+            Pin(tables, lease_s), lambda number: pins.append(PinId(self._driver.core.me, number))
         )
         return then(stable, lambda _: PinReplicas(pins[-1], lease_s))
 
-    def confirm_pin(self, pin: PinReplicas) -> Future[PinReplicas | None]:
+    def confirm(self, pin: PinReplicas) -> Future[PinReplicas | None]:
         """Collect the holders of a result of `pin`."""
         done: Future[PinReplicas | None] = Future()
 
-        def confirm() -> None:
+        def start() -> None:
             _Confirmation(self, pin, done, is_paged=True).on_stable()
 
-        self.schedule(confirm, done, needs_leader=False)
+        self._driver.schedule(start, done, needs_leader=False)
         return done
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
@@ -113,23 +113,23 @@ class SnapshotRequests(ClientDriver):
         self._order_pin(Pin((table,), lease_s, is_transactional=True, load=load), done, is_paged=True)
         return done
 
-    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
+    def ask(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process a request about a pinned snapshot."""
         return then(
-            self.out_of_band.ask(process, lambda number: PinRequest(number, request)),
+            self._out_of_band.ask(process, lambda number: PinRequest(number, request)),
             lambda reply: reply.answer,
         )
 
-    def keep_pin(self, pin: PinReplicas) -> None:
+    def keep(self, pin: PinReplicas) -> None:
         """Keep a pin that another client has taken."""
 
-        def keep() -> None:
+        def start() -> None:
             self._keep(pin)
             self._send_to_all(KeepPin(pin.id))
 
-        self._loop.call_threadsafe(keep)
+        self._loop.call_threadsafe(start)
 
-    def restrict_snapshot(self, pin: PinReplicas, shape: bytes) -> None:
+    def restrict(self, pin: PinReplicas, shape: bytes) -> None:
         """Add a reference to a pin that serves only one stream."""
 
         def add() -> None:
@@ -138,7 +138,7 @@ class SnapshotRequests(ClientDriver):
 
         self._loop.call_threadsafe(add)
 
-    def release_snapshot(self, pin: PinReplicas, shape: bytes = b"") -> None:
+    def release(self, pin: PinReplicas, shape: bytes = b"") -> None:
         """Drop one reference to a pin. It takes no lock, so a finalizer may call it."""
         with suppress(ClosedError):
             self._loop.call_threadsafe(partial(self._dereference, pin, shape))
@@ -162,7 +162,7 @@ class SnapshotRequests(ClientDriver):
         attempts: list[_Confirmation] = []
 
         def on_numbered(number: int) -> None:
-            pin = PinReplicas(PinId(self.core.me, number), message.lease_s, is_transactional=True)
+            pin = PinReplicas(PinId(self._driver.core.me, number), message.lease_s, is_transactional=True)
             attempts.append(_Confirmation(self, pin, done, is_paged=is_paged))
 
         def on_stable(reply: Completion) -> None:
@@ -174,7 +174,7 @@ class SnapshotRequests(ClientDriver):
                 done.set_exception(reply.error)
 
         try:
-            self.schedule(partial(self.configure, message, on_stable, on_numbered), done)
+            self._driver.schedule(partial(self._driver.configure, message, on_stable, on_numbered), done)
         except ClosedError as error:
             if not done.done():
                 done.set_exception(error)
@@ -201,18 +201,18 @@ class SnapshotRequests(ClientDriver):
             self._loop.scheduler.call_at(self._loop.scheduler.now_s() + KEEP_S, self._repeat_keeping)
 
     def _repeat_keeping(self) -> None:
-        responding = self.responding_storages() if self._pump.is_running else []
+        responding = self._driver.responding_storages() if self._driver.is_running else []
         for reference, pin in list(self._kept.items()):
             if reference() is None:
                 del self._kept[reference]
                 self._send_to_all(KeepPin(pin, is_kept=False))
             else:
                 self._send_to_all(KeepPin(pin), responding)
-        self._is_keeping = bool(self._kept) and not self._closed
+        self._is_keeping = bool(self._kept) and not self._driver.is_closed
         if self._is_keeping:
             self._loop.scheduler.call_at(self._loop.scheduler.now_s() + KEEP_S, self._repeat_keeping)
 
-    def _release_snapshots(self) -> None:
+    def release_all(self) -> None:
         """Release the pins of transactions and statements. One with a ticket may outlast its session."""
         for pin in [each() for each in self._kept]:
             if pin is not None and pin.is_transactional and not pin.is_shared:
@@ -230,9 +230,9 @@ class SnapshotRequests(ClientDriver):
 
     def _send_to_all(self, command: PinCommand, processes: Iterable[ProcessId] | None = None) -> None:
         """Send a command, by default to all connected storage processes, and ignore the replies."""
-        if self._pump.is_running:
-            for process in list(self.core.reachable if processes is None else processes):
-                self.send_to(process, partial(PinRequest, question=command), lambda _: None)
+        if self._driver.is_running:
+            for process in list(self._driver.core.reachable if processes is None else processes):
+                self._driver.send_to(process, partial(PinRequest, question=command), lambda _: None)
 
 
 class _Confirmation:
@@ -245,10 +245,16 @@ class _Confirmation:
     """
 
     def __init__(
-        self, backend: SnapshotRequests, pin: PinReplicas, done: Future[PinReplicas | None], *, is_paged: bool
+        self,
+        snapshots: SnapshotRequests,
+        pin: PinReplicas,
+        done: Future[PinReplicas | None],
+        *,
+        is_paged: bool,
     ) -> None:
-        self._backend, self._pin, self._done, self._is_paged = backend, pin, done, is_paged
-        self._agenda = backend._loop.scheduler
+        self._snapshots, self._driver = snapshots, snapshots._driver
+        self._pin, self._done, self._is_paged = pin, done, is_paged
+        self._agenda = snapshots._loop.scheduler
         self._pin.renewed_s = self._agenda.now_s()
         self._deadline_s = inf
         self._is_refused = self._is_stable = False
@@ -260,14 +266,14 @@ class _Confirmation:
         self._timer.cancel()
         self._is_stable = True
         if self._pin.is_transactional:  # The caller of any other releases it at its own deadline.
-            self._deadline_s = self._agenda.now_s() + self._backend.core.limits.give_up_s
+            self._deadline_s = self._agenda.now_s() + self._driver.core.limits.give_up_s
         if not self._done.done():
             self.ask()
         elif self._pin.n_references > 0:
-            self._send(self._backend.core.reachable)
+            self._send(self._driver.core.reachable)
 
     def _ask_early(self) -> None:
-        core = self._backend.core
+        core = self._driver.core
         if self._done.done() or core.me != self._pin.id.client:
             return
         if suspects := core.suspicions.suspects:
@@ -277,18 +283,18 @@ class _Confirmation:
     def ask(self) -> None:
         """Ask the connected processes that have not replied."""
         if not self._done.done():
-            self._send(self._backend.core.reachable)
+            self._send(self._driver.core.reachable)
             self._conclude()
 
     def _send(self, processes: Iterable[ProcessId]) -> None:
         pin = self._pin
         is_kept = pin.is_kept and pin.n_references > 0
         if is_kept:
-            self._backend._keep(pin)
+            self._snapshots._keep(pin)
         request = partial(PinRequest, question=KeepPin(pin.id) if is_kept else HoldingRequest(pin.id))
         for process in sorted(each for each in processes if each not in pin.holdings):
             pin.unconfirmed.add(process)
-            self._backend.send_to(process, request, partial(self._on_reply, process))
+            self._driver.send_to(process, request, partial(self._on_reply, process))
 
     def _on_reply(self, process: ProcessId, reply: Completion) -> None:
         pin, answer = self._pin, reply.error or reply.outcome.answer
@@ -320,13 +326,13 @@ class _Confirmation:
         elif (
             self._is_refused
             or pin.n_references <= 0
-            or self._backend.process != pin.id.client
+            or self._driver.process != pin.id.client
             or self._agenda.now_s() >= self._deadline_s
         ):
             self.abandon(pin.error())
         else:
             # The leader's reply names the storage processes that this client has yet to connect to.
-            self._backend.query_config(lambda _: None)
+            self._driver.query_config(lambda _: None)
             self._agenda.call_at(self._agenda.now_s() + RETRY_S, self.ask)
 
     def _patience_s(self) -> float:
@@ -336,7 +342,7 @@ class _Confirmation:
             return 0.0
         if pin.is_transactional:
             return 0.0 if pin.is_routed else ROUTED_S
-        return 0.0 if all(map(self._backend.is_silent, pin.unconfirmed)) else EXTRA_REPLICAS_S
+        return 0.0 if all(map(self._driver.is_silent, pin.unconfirmed)) else EXTRA_REPLICAS_S
 
     def _stop_waiting(self) -> None:
         self._may_wait = False
@@ -345,7 +351,7 @@ class _Confirmation:
     def abandon(self, error: Exception | None) -> None:
         """Release the pin and end with an error or None, unless the caller already has the pin."""
         if not self._done.done():
-            self._backend._dereference(self._pin)
+            self._snapshots._dereference(self._pin)
             if error is None:
                 self._done.set_result(None)
             else:

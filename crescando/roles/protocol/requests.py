@@ -243,7 +243,7 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadBegin(msgspec.Struct, frozen=True, gc=False):
-    """A request that begins a bulk load. It is passed to `Backend.begin_load`, not within a `Request`.
+    """A request that begins a bulk load. It is passed to `Loads.begin`, not within a `Request`.
 
     `table` and `columns` are catalog ids, and `version` is the schema version. `job` names the data and
     `epoch` numbers the loads of a recurring job, so that a repeat is detected. `write` is a `LoadWrite`

@@ -129,9 +129,9 @@ POINTS = {
     "backup": ["crescando.cluster.backups.parquet", "BackupWriter", "add", "backup", "copy"],
     "load": ["crescando", "Load", "commit", "load", "in.csv", "--table=busy"],
     "ddl": [
-        "crescando.composition.backend.loop_backend",
-        "LoopBackend",
-        "begin_load",
+        "crescando.composition.backend.loads",
+        "LoadRequests",
+        "begin",
         "sql",
         "ALTER TABLE busy ALTER v TYPE bigint",
     ],

@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import Future
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -46,6 +47,7 @@ class Slow:
     def __init__(self) -> None:
         self.sent: list[tuple[Request, Pending]] = []
         self.long_tables = {}
+        self.loads = SimpleNamespace(**{x: partial(self._control, x) for x in ("abort", "renew", "close")})
         self.config = SimpleNamespace(borders=tuple)
         self.controls: list[tuple[str, Future[None]]] = []
 
@@ -55,16 +57,7 @@ class Slow:
     def flush(self) -> None:
         """Nothing waits for a turn's end."""
 
-    def abort_load(self, load: LoadId) -> Future[None]:
-        return self._control("abort")
-
-    def renew_load(self, load: LoadId) -> Future[None]:
-        return self._control("renew")
-
-    def close_load(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
-        return self._control("close")
-
-    def _control(self, what: str) -> Future[None]:
+    def _control(self, what: str, *_: object) -> Future[None]:
         self.controls.append((what, Future()))
         return self.controls[-1][1]
 

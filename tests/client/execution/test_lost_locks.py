@@ -24,9 +24,9 @@ def test_a_rewrite_does_not_fill_the_copy_of_another(monkeypatch):
             backend.catalog.refresh().result(30)
             return created
 
-        begin_load = backend.begin_load
+        begin_load = backend.loads.begin
         monkeypatch.setattr(backend.ddl, "create_table", create_after_losing_the_lock)
-        monkeypatch.setattr(backend, "begin_load", lambda begin: loads.append(begin) or begin_load(begin))
+        monkeypatch.setattr(backend.loads, "begin", lambda begin: loads.append(begin) or begin_load(begin))
         with pytest.raises(DeadlineError):
             store.sql("ALTER TABLE t ALTER n TYPE bigint", timeout_s=1)
         assert any(each.is_hidden for each in backend.catalog.tables.values())

@@ -16,7 +16,7 @@ import pytest
 
 import crescando
 from crescando.cluster.backups import backup as backups
-from crescando.composition.backend.loop_backend import LoopBackend
+from crescando.composition.backend.snapshots import SnapshotRequests
 from crescando.composition.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
 from crescando.spec import ClusterSpec, StorageLimits
@@ -98,14 +98,14 @@ def test_backup_under_writes_is_at_one_position(tmp_path):
 
 def before_first_pin(monkeypatch, store, statements):
     """Run statements in another session just before the next pin is ordered."""
-    pin, other, waiting = LoopBackend.pin, store.session("ddl"), list(statements)
+    pin, other, waiting = SnapshotRequests.pin, store.session("ddl"), list(statements)
 
     def late(self, *arguments):
         while waiting:
             other.sql(waiting.pop(0))
         return pin(self, *arguments)
 
-    monkeypatch.setattr(LoopBackend, "pin", late)
+    monkeypatch.setattr(SnapshotRequests, "pin", late)
 
 
 @pytest.mark.parametrize(
@@ -127,13 +127,13 @@ def test_backup_includes_ddl_that_precedes_its_position(tmp_path, monkeypatch, s
 def test_backup_is_not_starved_by_ddl_before_every_pin(tmp_path, monkeypatch):
     with crescando.open(timeout_s=10) as store:
         store.sql("CREATE TABLE a (k INTEGER)")
-        pin, other, numbers = LoopBackend.pin, store.session("ddl"), itertools.count()
+        pin, other, numbers = SnapshotRequests.pin, store.session("ddl"), itertools.count()
 
         def late(self, *arguments):
             other.sql(f"CREATE TABLE t{next(numbers)} (k INTEGER)")
             return pin(self, *arguments)
 
-        monkeypatch.setattr(LoopBackend, "pin", late)
+        monkeypatch.setattr(SnapshotRequests, "pin", late)
         assert crescando.backup(store, tmp_path).rows == {"a": 0, "t0": 0}
 
 

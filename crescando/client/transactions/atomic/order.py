@@ -53,9 +53,6 @@ from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.locking.queues import Wait
 from crescando.roles.protocol.requests import Request, RequestBatch, SchemaChanged
 
-_ORDERED = frozenset({"begin_load", "pin", "take_snapshot"})
-"""The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
-
 _MEASURED_MAX = 1_024
 """The entries whose returned rows are measured together."""
 
@@ -255,9 +252,7 @@ class SessionOrder:
 
     def __getattr__(self, name: str) -> Any:
         member = getattr(self._backend, name)
-        if name in ORDERED:
-            return Intercepted(member, ORDERED[name], self._hold_request)
-        return partial(self._hold_request, member) if name in _ORDERED else member
+        return Intercepted(member, ORDERED[name], self._hold_request) if name in ORDERED else member
 
     @property
     def in_flight(self) -> int:
