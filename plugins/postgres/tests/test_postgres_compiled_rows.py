@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import ResultField, data_rows, data_rows_of, oids
+from crescando_postgres.types.compiled import compiled_rows
 
 from crescando import Answer, DataType
 from crescando.catalog.datatypes import vardecimal
@@ -18,7 +19,6 @@ from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.kernels.data_rows import ZONE_START, ZONE_STOP
 from crescando.compute.statement.shape import Column, column_of
 from crescando.sql.postgres import zones
-from crescando.sql.postgres.data_rows import compiled_rows
 from tests.compute.compiled import using
 from tests.scale import scaled
 

@@ -30,6 +30,9 @@ MIRROR_PACKAGES = "catalog client cluster.session common compute expressions que
 FOR_MIRROR = tuple(f"crescando.{name}." for name in MIRROR_PACKAGES.split())
 """`mirror` builds its own commits, so it may also use the internals of the client."""
 
+ENCODERS = ("types/compiled.py",)
+"""These encode whole columns, so they may also use `compute`."""
+
 
 def is_public(name):
     module, _, last = name.rpartition(".")
@@ -59,6 +62,8 @@ def test_every_module_imports_only_public_names():
     found = {path: private_names(path.read_text(encoding="utf-8")) for path in sorted(package.rglob("*.py"))}
     for path in package.glob("mirror/*.py"):
         found[path] = [name for name in found[path] if not name.startswith(FOR_MIRROR)]
+    for path in map(package.joinpath, ENCODERS):
+        found[path] = [name for name in found[path] if not name.startswith("crescando.compute.")]
 
     assert found
     assert {path: names for path, names in found.items() if names} == {}

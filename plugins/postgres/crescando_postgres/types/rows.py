@@ -10,10 +10,10 @@ from typing import Any
 from crescando import Answer
 from crescando.client.data.printing import stored_columns, string_bytes_max
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.data_rows import compiled_rows
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.oids import DESCRIBED
 from crescando_postgres.types import vectors
+from crescando_postgres.types.compiled import compiled_rows
 from crescando_postgres.types.encoding import Encoder, encoder
 from crescando_postgres.types.lists import encode_list
 from crescando_postgres.types.stored import rows_of, stays_stored
