@@ -30,7 +30,7 @@ MIRROR_PACKAGES = "catalog client cluster.session common compute expressions que
 FOR_MIRROR = tuple(f"crescando.{name}." for name in MIRROR_PACKAGES.split())
 """`mirror` builds its own commits, so it may also use the internals of the client."""
 
-ENCODERS = ("types/compiled.py",)
+ENCODERS = ("types/compiled.py", "types/instants.py")
 """These encode whole columns, so they may also use `compute`."""
 
 

@@ -7,8 +7,8 @@ from crescando.catalog.datatypes.datetimes import EPOCH_NTZ
 from crescando.catalog.datatypes.temporal.datetime_strings import RANGE_HINT
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs.invalid import bad_binary
-from crescando.sql.postgres.instants import instant_text
 from crescando_postgres.errors import PgError
+from crescando_postgres.types.instants import instant_text
 
 EPOCH = dt.datetime(2000, 1, 1)
 """The origin of the binary forms."""

@@ -13,7 +13,7 @@ from crescando.client.data.printing import printed_decimals
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.inputs.invalid import out_of_range
-from crescando.sql.postgres.instants import localized
+from crescando_postgres.types.instants import localized
 from crescando_postgres.types.lists import encode_list
 from crescando_postgres.types.stored import fits_arrow, reader
 
