@@ -13,7 +13,6 @@ from sphinx.util.docutils import SphinxDirective
 
 import crescando
 from crescando.catalog.datatypes import registry as types
-from crescando.compute.functions.reference import postgres_table, reference_table
 
 project = "crescando"
 release = crescando.__version__
@@ -23,6 +22,7 @@ myst_heading_anchors = 3
 myst_enable_extensions = ["substitution"]
 _numbers = run_path(str(Path(__file__).with_name("quoted.py")))["NUMBERS"]
 myst_substitutions = {name: f"{number:,}" for name, number in _numbers.items()}
+_tables = run_path(str(Path(__file__).with_name("tables.py")))
 default_role = "py:obj"
 smartquotes = False  # Would turn --flag into a dash.
 
@@ -63,7 +63,7 @@ class Functions(SphinxDirective):
     required_arguments = 1
 
     def run(self) -> list[Node]:
-        return self.parse_text_to_nodes(reference_table(self.arguments[0]))
+        return self.parse_text_to_nodes(_tables["reference_table"](self.arguments[0]))
 
 
 class Overloads(SphinxDirective):
@@ -72,7 +72,7 @@ class Overloads(SphinxDirective):
     required_arguments, final_argument_whitespace = 1, True
 
     def run(self) -> list[Node]:
-        return self.parse_text_to_nodes(postgres_table(self.arguments[0].split(", ")))
+        return self.parse_text_to_nodes(_tables["postgres_table"](self.arguments[0].split(", ")))
 
 
 class Types(SphinxDirective):

@@ -10,9 +10,9 @@ import pytest
 import crescando
 from crescando import agg, col, functions
 from crescando.compute.functions import registry
-from crescando.compute.functions.reference import reference_table
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
+from docs.tables import reference_table
 from tests.scale import quick_cases
 
 REFERENCE = (Path(__file__).parents[3] / "docs" / "reference" / "functions.md").read_text(encoding="utf-8")

@@ -11,13 +11,13 @@ import crescando
 from crescando import col, functions
 from crescando.client.transactions.atomic.infallible import is_total
 from crescando.compute.functions import FUNCTIONS, NAMES, OVERLOADS, Function, registry
-from crescando.compute.functions.reference import reference_table
 from crescando.compute.functions.registry import register, takes
 from crescando.compute.statement.functions import OPERATORS, Cause
 from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.query.execute.analytic.terms import can_fail
 from crescando.schema import DataType as T
 from crescando.spec import ClusterSpec
+from docs.tables import reference_table
 from tests.engine.workbench import apply, par
 from tests.sql.paths import BOTH_PATHS
 
