@@ -12,7 +12,6 @@ from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
 import crescando
-from crescando.catalog.datatypes import registry as types
 
 project = "crescando"
 release = crescando.__version__
@@ -79,7 +78,7 @@ class Types(SphinxDirective):
     """Render the registry of column types as a table."""
 
     def run(self) -> list[Node]:
-        return self.parse_text_to_nodes(types.reference_table())
+        return self.parse_text_to_nodes(_tables["type_table"]())
 
 
 def _literal(value: Any) -> str:

@@ -1,7 +1,8 @@
-"""The manual's tables of functions."""
+"""The manual's tables of functions and types, which it takes from their registries."""
 
 from collections.abc import Sequence
 
+from crescando.catalog.datatypes.registry import TYPES
 from crescando.compute.functions.registry import (
     FAMILY_OF,
     FUNCTIONS,
@@ -37,6 +38,17 @@ def postgres_table(families: Sequence[str]) -> str:
     rows = (("; ".join(dict.fromkeys(x)), FUNCTIONS[op].description) for op, x in calls.items())
     lines = (" | ".join(cell.replace("|", "\\|") for cell in row) for row in rows)
     return "\n".join(f"| {line} |" for line in ("Call | Description", "--- | ---", *lines))
+
+
+def type_table() -> str:
+    """Return the manual's table of the types, in Markdown."""
+    rows = ["| Type | Also written | In PostgreSQL | Python |", "| --- | --- | --- | --- |"]
+    scalars = (each for each in TYPES.values() if each.element is None)
+    for name, each in {"decimal(p,s)" if x.digits[0] else x.name: x for x in scalars}.items():
+        spellings = ", ".join(f"`{x.upper()}`" for x in each.spellings.split() if x != name.partition("(")[0])
+        titles = ", ".join(f"`{x.title}`" for x in each.postgres)
+        rows.append(f"| `{name}` | {spellings} | {titles} | `{type(each.sample).__name__}` |")
+    return "\n".join([*rows, "| `int32[]`, `string[]` and so on | | `integer[]`, `text[]` | `list` |"])
 
 
 def _call(overload: Overload, is_variadic: bool) -> str:

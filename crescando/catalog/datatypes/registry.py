@@ -259,14 +259,3 @@ def register(*descriptors: Descriptor) -> None:
             STORED_AS[postgres.name] = kind
             if each.element is None:
                 POSTGRES[postgres.name] = postgres
-
-
-def reference_table() -> str:
-    """Return the manual's table of the types, in Markdown."""
-    rows = ["| Type | Also written | In PostgreSQL | Python |", "| --- | --- | --- | --- |"]
-    scalars = (each for each in TYPES.values() if each.element is None)
-    for name, each in {"decimal(p,s)" if x.digits[0] else x.name: x for x in scalars}.items():
-        spellings = ", ".join(f"`{x.upper()}`" for x in each.spellings.split() if x != name.partition("(")[0])
-        titles = ", ".join(f"`{x.title}`" for x in each.postgres)
-        rows.append(f"| `{name}` | {spellings} | {titles} | `{type(each.sample).__name__}` |")
-    return "\n".join([*rows, "| `int32[]`, `string[]` and so on | | `integer[]`, `text[]` | `list` |"])

@@ -7,9 +7,9 @@ import pytest
 
 import crescando
 from crescando import DataType
-from crescando.catalog.datatypes.registry import reference_table
 from crescando.errors import ReadFailedError, StatementError
 from crescando.spec import ClusterSpec
+from docs.tables import type_table
 from tests.composition.durability.sample import write_crashed
 
 A, B = "08:00:2b:01:02:0a", "08:00:2b:01:02:0b"
@@ -97,4 +97,4 @@ def test_server():
 
 
 def test_manual():
-    assert "| `macaddr` |  | `macaddr` | `str` |" in reference_table()
+    assert "| `macaddr` |  | `macaddr` | `str` |" in type_table()
