@@ -43,7 +43,7 @@ def _log(state: LockState, listing: Listing, waits: Sequence[Wait]) -> Steps[Non
     parties = yield from listing.fetch_steps()
     names: Mapping[int, str] | None = None  # They are unknown during an outage.
     with suppress(CrescandoError):
-        catalog = yield from result_steps(state.backend.refresh_catalog())
+        catalog = yield from result_steps(state.backend.catalog.refresh())
         names = {each.shared_id: name for name, each in catalog.items()}
     for wait, activity in zip(waits, activities, strict=True):
         listed = parties.get(PartyId(listing.client, wait.holder.party.number))

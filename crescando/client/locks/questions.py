@@ -150,7 +150,7 @@ class Questions:
             self._check_later(number)
         else:
             try:
-                self.state.backend.refresh_catalog().add_done_callback(on_lookup)
+                self.state.backend.catalog.refresh().add_done_callback(on_lookup)
             except ClosedError as error:
                 self._end(number, error)
 

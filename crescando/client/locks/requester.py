@@ -443,7 +443,7 @@ class Requester(ClientHolder):
         self.active_s = time.monotonic()
         waiter.done.result()
         if waiter.reply is not None and waiter.reply.has_waited and _may_follow_ddl(request):
-            yield self.table.backend.refresh_catalog()
+            yield self.table.backend.catalog.refresh()
 
     def _requests(self) -> list[Wait | Trial]:
         requests = [each for each in self._queues.requests.values() if each.holder is self]

@@ -317,7 +317,7 @@ class LockTable(LockState):
 
         self._is_probing = True
         with suppress(ClosedError):
-            self.backend.refresh_catalog().add_done_callback(on_done)
+            self.backend.catalog.refresh().add_done_callback(on_done)
 
     def fail_requests(self, error: Exception) -> None:
         """End all requests to the manager."""

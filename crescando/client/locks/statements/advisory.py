@@ -112,7 +112,7 @@ class AdvisoryLocks:
         self._locker.settle(_name(key), _STRENGTHS[self._mode(key)])
 
     def _send(self, key: Key, mode: bool | None) -> asyncio.Future[ProcessId]:
-        sent = asyncio.wrap_future(self._backend.set_lock(_packed(key), self._owner, mode))
+        sent = asyncio.wrap_future(self._backend.config.set_lock(_packed(key), self._owner, mode))
         sent.add_done_callback(asyncio.Future.exception)  # A cancelled caller does not retrieve it.
         return sent
 

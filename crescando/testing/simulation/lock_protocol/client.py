@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
+from types import SimpleNamespace
 from typing import Any, cast
 
 from crescando.client.futures.promise import Promise
@@ -128,8 +129,12 @@ class LockClient:
         """See `LockLink.call_later`."""
         self.threads.later(seconds, callback)
 
-    def refresh_catalog(self) -> Promise[dict[str, TableSchema]]:
-        """See `LockLink.refresh_catalog`."""
+    @property
+    def catalog(self) -> SimpleNamespace:
+        """See `LockLink.catalog`."""
+        return SimpleNamespace(refresh=self._refresh_catalog)
+
+    def _refresh_catalog(self) -> Promise[dict[str, TableSchema]]:
         catalog = Promise[dict[str, TableSchema]]()
         self.threads.later(self.cluster.delay_s(), partial(catalog.set_result, {}))
         return catalog
