@@ -27,6 +27,7 @@ from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.session.store import Store, checked_atomic
 from crescando.cluster.standbys import Standbys
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.common.paths import is_url
 from crescando.common.signals import refuse_reentry
@@ -34,7 +35,6 @@ from crescando.composition.assembly import Assembly
 from crescando.composition.backend.loop_backend import LoopBackend
 from crescando.composition.components import Components
 from crescando.composition.hosting import Processes
-from crescando.composition.kernel_demand import load_kernels_on_demand
 from crescando.composition.runtime.loop import LoopThread, require_native_threads
 from crescando.composition.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.composition.sole_replica import SoleReplica
@@ -57,7 +57,10 @@ if TYPE_CHECKING:
     from crescando.cluster.nodes.server.embedded import EmbeddedServer
     from crescando.composition.durability.recovery import Recovery
     from crescando.composition.durable import LocalStore, ReadOnlyStore
+    from crescando.composition.kernel_demand import load_kernels_on_demand
     from crescando.engine.base import Engine
+else:
+    lazy_import(globals(), "crescando.composition.kernel_demand", "load_kernels_on_demand")
 
 logger = get_logger(__name__)
 

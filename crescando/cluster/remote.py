@@ -457,7 +457,7 @@ class RemoteCluster(Administration):
 
     def config(self, timeout_s: float = CONNECT_S) -> StoreConfig:
         """Return the current routing configuration."""
-        _, config = self._queries.config(timeout_s)
+        _, config = self._services.queries.config(timeout_s)
         return config
 
     def replicas(self, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:

@@ -7,18 +7,24 @@ until it has taken effect.
 import itertools
 import random
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.composition.runtime.loop import LoopThread
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.quorum import Membership
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
-from crescando.roles.protocol.discovery import is_transient
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.roles.protocol.discovery import is_transient
+else:
+    lazy_import(globals(), "crescando.roles.protocol.discovery", "is_transient")
 
 ROUTERS_POLL_S = 0.01
 """Polling interval during a membership change."""

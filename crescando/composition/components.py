@@ -1,10 +1,13 @@
 """Resolve a cluster's settings to plug-ins (`crescando.registry`), and instantiate them on request."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from crescando.common.lazy import lazy_import
 from crescando.composition.runtime.loop import LoopThread
 from crescando.consensus.base import AtomicBroadcast
 from crescando.consensus.plugin import ConsensusContext, create_member
@@ -15,18 +18,22 @@ from crescando.errors import PluginError
 from crescando.registry import Choice, Plugin, select
 from crescando.roles.client.core import Client
 from crescando.roles.limits import ClientLimits
-from crescando.roles.protocol import codec as wire
 from crescando.routing.base import Multicast
 from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application
 from crescando.routing.store import Founding, StoreConfig
 from crescando.spec import COMPONENTS, ClusterSpec, default_min_replicas
 from crescando.transport.base import Codec, NetworkTransport, Transport
-from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import CLUSTER, Locate, SocketLimits
 from crescando.transport.inprocess import InProcessHub
 from crescando.transport.network import NetworkContext
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.roles.protocol.codec import codec_for
+    from crescando.transport.credentials import Credentials
+else:
+    lazy_import(globals(), "crescando.roles.protocol.codec", "codec_for")
 
 MulticastFactory = Callable[[ProcessId, tuple[ProcessId, ...]], Multicast]
 
@@ -74,7 +81,7 @@ class Components:
     @property
     def codec(self) -> Codec:
         """The codec of the cluster's nodes, which includes the consensus plug-in's messages."""
-        codec = wire.codec_for(self.consensus)
+        codec = codec_for(self.consensus)
         return codec.encode, codec.decoder_for
 
     def check_client(self) -> None:
@@ -118,7 +125,8 @@ class Components:
 
     def make_broadcast(self, context: ConsensusContext) -> AtomicBroadcast[Any]:
         """Return one router's member of the consensus group."""
-        wire.codec_for(self.consensus)  # Reports invalid declarations even if no message is ever encoded.
+        if self.consensus.name != "multipaxos":
+            codec_for(self.consensus)  # Reports invalid declarations even if no message is ever encoded.
         return create_member(self.consensus, context)
 
     def make_engine(
@@ -169,8 +177,10 @@ def make_client_transport(
     choice: Choice, loop: asyncio.AbstractEventLoop, locate: Locate, cluster: str, credentials: Credentials
 ) -> NetworkTransport:
     """Return a remote client's transport, through which it learns the other components."""
+    from crescando.roles.protocol.codec import decoder_for, encode
+
     plugin = select("transport", choice)
-    codec = wire.encode, wire.decoder_for
+    codec = encode, decoder_for
     return _transport(
         plugin, NetworkContext(loop, codec, locate, cluster, SocketLimits(), credentials, (plugin,))
     )

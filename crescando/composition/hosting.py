@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from crescando.client.memory.pool import POOL
 from crescando.common.clock import perf_counter
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import ProcessName, identify
@@ -33,7 +34,6 @@ from crescando.engine.base import Engine
 from crescando.engine.parallel import Workers
 from crescando.errors import CrescandoError, DiskError
 from crescando.process import ProcessCore
-from crescando.roles.protocol.discovery import NO_LEADER
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
 from crescando.roles.storage.persistence import Persistence
@@ -46,6 +46,9 @@ from crescando.types import ProcessId
 
 if TYPE_CHECKING:
     from crescando.composition.runtime.metering import Meter
+    from crescando.roles.protocol import discovery
+else:
+    lazy_import(globals(), "crescando.roles.protocol", "discovery")
 
 logger = get_logger(__name__)
 
@@ -144,7 +147,7 @@ class Processes:
         """Propose a change of the router group; return why it cannot be proposed here, or an empty string."""
         leader = self.leader()
         if leader is None:
-            return NO_LEADER
+            return discovery.NO_LEADER
         members = leader.broadcast.membership.members
         if (add is None or add in members) and remove not in members:
             return ""
@@ -164,7 +167,7 @@ class Processes:
                 if (pump := self._hosted[router.me].pump) is not None:
                     pump.schedule_turn()
                 return problem
-        return NO_LEADER
+        return discovery.NO_LEADER
 
     def next_incarnation(self, former: ProcessId) -> ProcessId:
         """Return the identity with which a process restarts."""

@@ -9,7 +9,7 @@ Reading order: base, plugin, validate, plan, then kv (the reference) and scan.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from crescando.compute.expressions.aggregate import States
+from crescando.compute.expressions.states import States
 from crescando.compute.statement.load_steps import LoadStep
 from crescando.compute.statement.operations import Entry, singles
 from crescando.compute.statement.partition import row_positions

@@ -7,25 +7,32 @@ the physical layout.
 Each operation has a *scope*: the key ranges for which this process reports its result.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Sequence
-from typing import Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.lazy import lazy_import
 from crescando.common.segment_format import Layout
 from crescando.compute.columns.buffers import IncomingBuffer, OutgoingBuffer, require
-from crescando.compute.expressions.aggregate import States, column_bytes
-from crescando.compute.statement.encoded_rows import EncodedRows
+from crescando.compute.expressions.states import States
 from crescando.compute.statement.load_steps import LoadRecords
 from crescando.compute.statement.operations import DataEntry, Entry
 from crescando.compute.statement.partition import carries_positions, ring_positions
-from crescando.compute.statement.shape import Column, Scalar, Shape
+from crescando.compute.statement.shape import Column, Scalar, Shape, column_bytes
 from crescando.engine.write_results import Written
 from crescando.errors import PluginError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.compute.statement.encoded_rows import EncodedRows
+else:
+    lazy_import(globals(), "crescando.compute.statement.encoded_rows", "EncodedRows")
 
 I64 = NDArray[np.int64]
 U64 = NDArray[np.uint64]

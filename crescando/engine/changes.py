@@ -6,16 +6,20 @@ and keeps them in the table's *change log*, from which it serves subscribers.
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, Mask
-from crescando.compute.expressions.aggregate import column_bytes
-from crescando.compute.expressions.distinct import equality_keys, factorise
 from crescando.compute.expressions.values import from_column, to_column
-from crescando.compute.statement.shape import Column
+from crescando.compute.statement.shape import Column, column_bytes
 from crescando.schema import DataType, TableSchema
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.distinct import equality_keys, factorise
+else:
+    lazy_import(globals(), "crescando.compute.expressions.distinct", "equality_keys", "factorise")
 
 CAPTURED_MAX = 1 << 18
 """Maximum rows of one table captured per batch. If it is exceeded, subscribers must read the table again."""

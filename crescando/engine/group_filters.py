@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterator, Sequence
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, KEY_MIN, Mask, order_keys
-from crescando.compute.expressions.aggregate import States, finish_value, is_holistic
+from crescando.compute.expressions.aggregate import finish_value, is_holistic
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.evaluate import evaluate, matches
 from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.unpacked import unpacked
 from crescando.compute.expressions.values import Value
 from crescando.compute.kernels.strings import load_prefixes

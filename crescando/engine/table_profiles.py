@@ -9,8 +9,6 @@ import numpy as np
 
 from crescando.common.lazy import lazy_import
 from crescando.compute import guard
-from crescando.compute.expressions.evaluate import evaluate
-from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions.plugins import is_plugin
@@ -20,9 +18,13 @@ from crescando.engine.preparing import LongTable
 from crescando.errors import CrescandoError, QueryMemoryError
 
 if TYPE_CHECKING:
+    from crescando.compute.expressions import evaluate
     from crescando.compute.expressions.constants import Constants, as_value
+    from crescando.compute.expressions.frame import RowFrame
 else:
+    lazy_import(globals(), "crescando.compute.expressions", "evaluate")
     lazy_import(globals(), "crescando.compute.expressions.constants", "Constants", "as_value")
+    lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
 
 
 class TableProfile:
@@ -114,7 +116,7 @@ class _JoinedSample:
         """Return the matching rows of the part that has the most."""
         frame = RowFrame(self, Constants([[parameters]]), None, 0, self._evaluator)
         with np.errstate(all="ignore"):
-            truth = guard.call_with(guard.GUARD, _SmallAllocations(), evaluate, where, frame)
+            truth = guard.call_with(guard.GUARD, _SmallAllocations(), evaluate.evaluate, where, frame)
         truth = truth.broadcast(self.n_rows)
         matches = truth.data if truth.valid is None else truth.data & truth.valid
         most, start = 0.0, 0

@@ -17,8 +17,7 @@ import msgspec
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, Mask
-from crescando.compute.expressions.aggregate import column_bytes
-from crescando.compute.statement.shape import Column, Scalar
+from crescando.compute.statement.shape import Column, Scalar, column_bytes
 from crescando.types import KeyRange, Scope
 
 

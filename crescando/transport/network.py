@@ -3,17 +3,21 @@
 A plug-in is a factory ``factory(context, **options) -> NetworkTransport``.
 """
 
+from __future__ import annotations
+
 import asyncio
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from crescando.errors import PluginError
 from crescando.registry import Plugin
 from crescando.transport.base import Codec, NetworkTransport
-from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import CLUSTER, Locate, SocketLimits
-from crescando.transport.sockets import SocketTransport
 
-__all__ = ["NetworkContext", "NetworkTransport", "StreamTransport", "tls"]
+if TYPE_CHECKING:
+    from crescando.transport.credentials import Credentials
+
+__all__ = ["NetworkContext", "NetworkTransport", "tls"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,37 +53,11 @@ class NetworkContext:
     plugins: tuple[Plugin, ...] = ()
 
 
-class StreamTransport(SocketTransport):
-    """Base class for transports over stream sockets: framing, handshake, mutual TLS and reconnects.
-
-    It uses TCP unless a subclass overrides `start_server` and `open_connection`.
-
-    Raises
-    ------
-    PluginError
-        If nothing would authenticate peers: there are no credentials and `check_peer` is not overridden.
-    """
-
-    def __init__(self, context: NetworkContext) -> None:
-        if context.credentials is None and type(self).check_peer is SocketTransport.check_peer:
-            raise PluginError(
-                f"{type(self).__name__} cannot authenticate peers without a certificate; "
-                "supply one or override check_peer()"
-            )
-        super().__init__(
-            context.loop,
-            codec=context.codec,
-            locate=context.locate,
-            cluster=context.cluster,
-            limits=context.limits,
-            credentials=context.credentials,
-            plugins=context.plugins,
-        )
-        self.context = context
-
-
 def tls(context: NetworkContext) -> NetworkTransport:
     """Create the built-in transport: mutual TLS 1.3 over TCP."""
     if context.credentials is None:
         raise PluginError("transport plug-in 'tls' requires a certificate; run: crescando certs issue")
+    # An embedded store selects this plug-in too, but never creates it.
+    from crescando.transport.streams import StreamTransport
+
     return StreamTransport(context)

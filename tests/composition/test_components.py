@@ -22,7 +22,7 @@ from crescando.testing.acceptance import check_flights, launched
 from crescando.testing.conformance import BroadcastSubject, check_broadcast
 from crescando.tools.cli.clusters import url_of
 from crescando.tools.cli.main import main
-from crescando.transport.network import StreamTransport
+from crescando.transport import StreamTransport
 from crescando.types import ProcessId
 from tests.consensus.sequencer import Append, Sequencer, Stored
 from tests.scale import full_only

@@ -10,8 +10,9 @@ from typing import Any
 
 import msgspec
 
-from crescando.compute.expressions.aggregate import States, finish
+from crescando.compute.expressions.aggregate import finish
 from crescando.compute.expressions.grouping import merge_groups
+from crescando.compute.expressions.states import States
 from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.load_steps import LoadStep
 from crescando.compute.statement.shape import Column, Kind, Operation, Shape

@@ -15,7 +15,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
 from crescando.compute import guard
-from crescando.compute.expressions.aggregate import States, finish
+from crescando.compute.expressions.aggregate import finish
+from crescando.compute.expressions.states import States
 from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.expressions.values.columns import concatenate

@@ -32,10 +32,9 @@ from crescando.client.memory.entry import SMALL_BYTES as SMALL_BYTES
 from crescando.client.memory.entry import Entry
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
-from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED
 from crescando.compute.statement.row_errors import NO_MEMORY
-from crescando.compute.statement.shape import Column
+from crescando.compute.statement.shape import Column, column_bytes
 from crescando.engine.memory import UNRESERVED_BYTES, Cache, NoRoomError
 from crescando.errors import QueryMemoryError
 

@@ -7,21 +7,16 @@ administered in the same way.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Deadline, outage_limit_s
-from crescando.cluster.administration.events import EventLog, EventStream
-from crescando.cluster.administration.moves import Move, MoveTracker
-from crescando.cluster.administration.queries import AdminQueries
-from crescando.cluster.administration.requests import REPLICATION_MAX, Action, ChangeRequest
-from crescando.cluster.administration.worker import Worker
+from crescando.common.lazy import lazy_import
 from crescando.common.signals import refuse_reentry
 from crescando.common.threads import Mutex
 from crescando.composition.backend.loop_backend import LoopBackend
-from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.comparison import Difference
 from crescando.routing.control import Command, Finalize, MessageId, SetMinReplicas
@@ -31,10 +26,21 @@ from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
 
 if TYPE_CHECKING:
+    from crescando.cluster.administration import requests
+    from crescando.cluster.administration.events import EventStream
+    from crescando.cluster.administration.moves import Move
     from crescando.cluster.administration.plans import MovePlan
     from crescando.cluster.administration.progress import Progress
+    from crescando.cluster.administration.requests import Action, ChangeRequest
+    from crescando.cluster.administration.services import Services
     from crescando.cluster.administration.status import ClusterStatus, ProcessStatus
     from crescando.cluster.administration.verification import Verification
+    from crescando.composition.naming import ProcessName
+else:
+    lazy_import(globals(), "crescando.cluster.administration", "requests")
+    lazy_import(globals(), "crescando.cluster.administration.events", "EventStream")
+    lazy_import(globals(), "crescando.cluster.administration.moves", "Move")
+    lazy_import(globals(), "crescando.cluster.administration.services", "Services")
 
 VERIFY_S = 3600.0
 """The default wait for a comparison, which yields to the clients' operations."""
@@ -67,13 +73,18 @@ class Administration:
         self._opening = Mutex()  # Guards the creation of the client.
         self._dispatcher: Dispatcher | None = None
         self._client: LoopBackend | None = None
-        self._queries = AdminQueries(self._connected_client)
-        self._event_log = EventLog(self._current_client)
-        self._moves = MoveTracker(
-            self._connected_client, self._queries, self._event_log, lambda: self._denial
-        )
-        self._worker = Worker(self._moves.poll, self._moves.fail_all)
+        self._has_left = False
         self._last_config: StoreConfig | None = None  # Reported as stale while no leader responds.
+
+    @cached_property
+    def _services(self) -> Services:
+        created = Services(self._connected_client, self._current_client, lambda: self._denial)
+        services: Services = vars(self).setdefault(
+            "_services", created
+        )  # Another thread may have been first.
+        if self._has_left:
+            services.close(0.0)
+        return services
 
     # Ring changes.
 
@@ -92,7 +103,7 @@ class Administration:
             The number of replicas afterwards. With one more than now, the process adds a replica instead of a
             partition.
         """
-        return self._start_move(ChangeRequest("expand", process, at, replication=replication))
+        return self._start_move(requests.ChangeRequest("expand", process, at, replication=replication))
 
     def contract(self, process: ProcessName, *, force: bool = False, replication: int | None = None) -> Move:
         """Remove a running or failed storage process from the ring. A running one becomes a standby.
@@ -107,15 +118,17 @@ class Administration:
         replication : int, optional
             The number of replicas afterwards.
         """
-        return self._start_move(ChangeRequest("contract", process, force=force, replication=replication))
+        return self._start_move(
+            requests.ChangeRequest("contract", process, force=force, replication=replication)
+        )
 
     def replicate(self, replication: int) -> Move:
         """Change the number of replicas of each row, up to the number of processes on the ring."""
-        return self._start_move(ChangeRequest("replicate", replication=replication))
+        return self._start_move(requests.ChangeRequest("replicate", replication=replication))
 
     def replace(self, process: ProcessName, *, by: ProcessName | None = None) -> Move:
         """Replace a running or failed storage process with a standby."""
-        return self._start_move(ChangeRequest("replace", process, by=by))
+        return self._start_move(requests.ChangeRequest("replace", process, by=by))
 
     def rebalance(self, process: ProcessName | None = None, *, at: int | None = None) -> Move:
         """Move a storage process to another ring position.
@@ -127,7 +140,7 @@ class Administration:
         at : int, optional
             The new position, as for `expand`.
         """
-        return self._start_move(ChangeRequest("rebalance", process, at))
+        return self._start_move(requests.ChangeRequest("rebalance", process, at))
 
     def moves(self, *, timeout_s: float | None = None) -> tuple[Move, ...]:
         """Return all ring changes in progress in the cluster, in the order in which they will complete."""
@@ -137,14 +150,14 @@ class Administration:
         """Return an awaitable for the result of `moves`."""
 
         def moves() -> tuple[Move, ...]:
-            _, config = self._queries.config()
-            return self._moves.adopt(self._adopted_move) if isinstance(config, Rubberband) else ()
+            _, config = self._services.queries.config()
+            return self._services.moves.adopt(self._adopted_move) if isinstance(config, Rubberband) else ()
 
         return self._in_worker(moves, "the request for the changes in progress")
 
     def _start_move(self, request: ChangeRequest) -> Move:
         move = Move(self._ensure_connected(), request, self._cancel, f"the {request.action} request")
-        self._worker.submit(partial(self._moves.start, move))
+        self._services.worker.submit(partial(self._services.moves.start, move))
         return move
 
     @property
@@ -160,7 +173,7 @@ class Administration:
     def _cancel(self, move: Move) -> None:
         if self._denial:
             raise RefusedError(self._denial)
-        self._worker.submit(partial(self._moves.cancel, move))
+        self._services.worker.submit(partial(self._services.moves.cancel, move))
 
     # Plans and plug-in commands.
 
@@ -205,11 +218,11 @@ class Administration:
         replication: int | None = None,
     ) -> ControlHandle[MovePlan]:
         """Return an awaitable for the result of `plan`."""
-        request = ChangeRequest(action, process, at, by, force, replication)
+        request = requests.ChangeRequest(action, process, at, by, force, replication)
 
         def plan() -> MovePlan:
-            _, config = self._queries.layout()
-            plan, _ = self._queries.plan(request, config)
+            _, config = self._services.queries.layout()
+            plan, _ = self._services.queries.plan(request, config)
             return plan
 
         return self._in_worker(plan, f"the request for the {action} plan")
@@ -250,7 +263,7 @@ class Administration:
         from crescando.cluster.administration.table_checks import verified
 
         deadline = Deadline(timeout_s)
-        config = self._queries.compare(timeout_s)
+        config = self._services.queries.compare(timeout_s)
         return verified(config, self._ensure_connected(), deadline, self._withheld_differences())
 
     def _withheld_differences(self) -> set[Difference]:
@@ -259,9 +272,9 @@ class Administration:
 
     def set_min_replicas(self, count: int, *, timeout_s: float | None = None) -> None:
         """Set the fewest replicas that may acknowledge a write, until the whole cluster next starts."""
-        if type(count) is not int or not 0 < count <= REPLICATION_MAX:
+        if type(count) is not int or not 0 < count <= requests.REPLICATION_MAX:
             raise SpecError(
-                f"min_replicas must be an integer from 1 to {REPLICATION_MAX:,}, not {count!r:.80}"
+                f"min_replicas must be an integer from 1 to {requests.REPLICATION_MAX:,}, not {count!r:.80}"
             )
         done = self._connected_client().config.order(SetMinReplicas(count), lambda _: None)
         ControlHandle(self._ensure_connected(), done, lambda _: None, "the change of min_replicas").result(
@@ -294,7 +307,7 @@ class Administration:
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         found: ProcessId = self._in_worker(
-            lambda: self._queries.retire(process, limit_s), f"the request to remove {process}"
+            lambda: self._services.queries.retire(process, limit_s), f"the request to remove {process}"
         ).result(limit_s)
         return found
 
@@ -314,7 +327,7 @@ class Administration:
         stale = ""
         position = -1
         try:
-            position, self._last_config = self._queries.config()
+            position, self._last_config = self._services.queries.config()
         except ClosedError:
             raise
         except CrescandoError as error:
@@ -338,9 +351,9 @@ class Administration:
     def _progress(self, changes: RingChanges) -> dict[MessageId, Progress]:
         from crescando.cluster.administration.progress import progress_of
 
-        reports = self._queries.transfer_reports(changes)
+        reports = self._services.queries.transfer_reports(changes)
         return {
-            change.id: progress_of(change, n_ahead, reports, self._moves.planned_sizes(change.id))
+            change.id: progress_of(change, n_ahead, reports, self._services.moves.planned_sizes(change.id))
             for n_ahead, change in enumerate(changes)
         }
 
@@ -376,8 +389,8 @@ class Administration:
             Yields `Occurrence` objects. A `Missed` event marks events that are no longer retained.
         """
         dispatcher = self._ensure_connected()
-        self._event_log.start()
-        return EventStream(dispatcher, self._event_log, after, timeout_s)
+        self._services.event_log.start()
+        return EventStream(dispatcher, self._services.event_log, after, timeout_s)
 
     # The administration client.
 
@@ -410,7 +423,9 @@ class Administration:
             return self._dispatcher
 
     def _in_worker(self, job: Callable[[], object], what: str) -> ControlHandle[Any]:
-        return ControlHandle(self._ensure_connected(), self._worker.submit(job), lambda found: found, what)
+        return ControlHandle(
+            self._ensure_connected(), self._services.worker.submit(job), lambda found: found, what
+        )
 
     def leave(self, timeout_s: float) -> None:
         """Stop issuing requests and tracking moves. Changes in progress continue."""
@@ -421,6 +436,6 @@ class Administration:
         if client is not None:
             # This also unblocks the worker thread.
             client.abandon("the store was closed before the request completed")
-        self._event_log.close()
-        self._worker.close(timeout_s)
-        self._moves.fail_all(ClosedError("the store was closed; the change is not cancelled"))
+        self._has_left = True
+        if "_services" in vars(self):
+            self._services.close(timeout_s)

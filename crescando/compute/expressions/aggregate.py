@@ -36,6 +36,7 @@ from crescando.compute.expressions.distinct import (
     repeated_numbers,
     stable_order,
 )
+from crescando.compute.expressions.states import Limbs, States
 from crescando.compute.expressions.string_order import extreme_strings, is_coded, shrunk
 from crescando.compute.expressions.unpacked import (
     BRIEF_ROWS_MAX,
@@ -72,8 +73,6 @@ else:
     lazy_import(globals(), "crescando.compute.expressions.float_sums", "nearest_floats")
     lazy_import(globals(), "crescando.compute.expressions.percentiles", "percentiles")
 
-Limbs = NDArray[np.uint8]
-
 _LIMB = 32
 _MASK = (1 << _LIMB) - 1
 
@@ -109,88 +108,6 @@ _DISTINCT_SUM_ROWS = 1 << 20
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 _result_type = lru_cache(maxsize=1_024)(aggregate_type)
-
-
-class States(msgspec.Struct, frozen=True, array_like=True):
-    """Partial states of one aggregate for many groups, as parallel arrays of entries.
-
-    Attributes
-    ----------
-    function : str
-    type : DataType
-        The argument's type; INT64 for count(*).
-    group : ndarray of int64
-        The group of each entry, ascending.
-    limb, digit : ndarray of uint8, ndarray of int64
-        The digit position or counter to which an entry adds, and the amount. With `values`, `limb` is empty
-        and `digit` has their *weights*, if any. For a percentile, a weight is a number of rows. For
-        count_distinct of integers it is a mask, whose bit n stands for the value, a multiple of 64, plus n.
-    values : Column or None
-        For min and max, the extreme of each non-empty group; for a percentile, each group's values; with
-        DISTINCT, its distinct values.
-    """
-
-    function: str
-    type: DataType
-    group: I64
-    limb: Limbs
-    digit: I64
-    values: Column | None = None
-
-    def of_groups(self, start: int, stop: int) -> States:
-        """Return the states of groups ``start:stop``, renumbered from 0."""
-        low, high = self.group.searchsorted((start, stop)).tolist()
-        if start == 0 and high == len(self.group):
-            return self
-        return States(
-            self.function,
-            self.type,
-            self.group[low:high] - start,
-            self.limb[low:high],
-            self.digit[low:high],
-            None if self.values is None else self.values.slice(low, high),
-        )
-
-    def renumbered(self, numbers: I64) -> States:
-        """Return the states with group i as ``numbers[i]``, or without it if that is negative.
-
-        The other numbers must ascend.
-        """
-        group = numbers[self.group]
-        is_kept = group >= 0
-        return States(
-            self.function,
-            self.type,
-            group[is_kept],
-            self.limb[is_kept] if len(self.limb) else self.limb,
-            self.digit[is_kept] if len(self.digit) else self.digit,
-            None if self.values is None else self.values.keep(is_kept),
-        )
-
-    def weights(self, n_groups: int) -> I64:
-        """Return the approximate size of each group's entries in bytes."""
-        per_entry = 17 + column_bytes(self.values) // max(len(self.group), 1)
-        return np.bincount(self.group, minlength=n_groups) * per_entry
-
-    def compacted(self) -> States:
-        """Return the states with unused strings removed, if the dictionary is longer than the values."""
-        if self.values is None or len(self.values.dictionary) <= len(self.values):
-            return self
-        values = to_column(from_column(self.values))
-        return States(self.function, self.type, self.group, self.limb, self.digit, values)
-
-    @property
-    def n_bytes(self) -> int:
-        """The approximate size in memory."""
-        return self.group.nbytes + self.limb.nbytes + self.digit.nbytes + column_bytes(self.values)
-
-
-def column_bytes(column: Column | None) -> int:
-    """Return the approximate size of a column in memory."""
-    if column is None:
-        return 0
-    strings: Any = column.dictionary  # A `StringArray`, whose properties are too slow for this path.
-    return int(column.values.nbytes + strings.heap.nbytes + strings.offsets.nbytes)
 
 
 _SUM_LIMBS = np.array((0, 1, _COUNT), np.uint8)

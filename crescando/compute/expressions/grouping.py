@@ -13,14 +13,9 @@ from itertools import pairwise
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64
-from crescando.compute.expressions.aggregate import (
-    Accumulator,
-    States,
-    accumulator_of,
-    count_states,
-    merge_states,
-)
+from crescando.compute.expressions.aggregate import Accumulator, accumulator_of, count_states, merge_states
 from crescando.compute.expressions.distinct import equality_keys, factorise
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
 from crescando.compute.statement.shape import Aggregate, Column
 

@@ -488,6 +488,14 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         return values
 
 
+def column_bytes(column: Column | None) -> int:
+    """Return the approximate size of a column in memory."""
+    if column is None:
+        return 0
+    strings: Any = column.dictionary  # A `StringArray`, whose properties are too slow for this path.
+    return int(column.values.nbytes + strings.heap.nbytes + strings.offsets.nbytes)
+
+
 class Row(Sequence[Column]):
     """The parameters of a one-row insert or upsert, as a sequence of columns that are built on first access.
 

@@ -9,8 +9,8 @@ from crescando.client.execution import timings
 from crescando.client.memory.guard import ClientGuard
 from crescando.client.memory.pool import POOL
 from crescando.common.clock import perf_counter
-from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.expressions.values import empty, to_column
+from crescando.compute.statement.shape import column_bytes
 from crescando.query.cut.unions import appended
 from crescando.query.execute.analytic import memory_limit
 from crescando.query.execute.analytic.calendar_frames import has_calendar_frame

@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from crescando.client.memory.pool import POOL
 from crescando.compute import guard
 from crescando.compute.columns.sort_keys import KEY_MIN
-from crescando.compute.expressions.aggregate import States, count_states, finish
+from crescando.compute.expressions.aggregate import count_states, finish
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.grouping import MERGING_FACTOR, merge_groups
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.values import from_column, to_column
 from crescando.compute.statement.shape import Apply, Column, Parameter, Shape, with_options
 from crescando.engine.base import Partials

@@ -19,18 +19,20 @@ Invariants:
 - Without a router quorum, only basic reads and reads of pins are accepted, and unstable operations fail.
 """
 
+from __future__ import annotations
+
 import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.plugin_failures import PLUGIN_FAILURE
 from crescando.compute.statement.relations import JoinRefusedError, Lack
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.preparing import LongTable
-from crescando.engine.table_profiles import TableProfile
 from crescando.engine.write_results import Written
 from crescando.errors import (
     ClosedError,
@@ -103,6 +105,11 @@ from crescando.routing.ecast.messages import (
 from crescando.routing.ecast.messages import Stable as StableMessage
 from crescando.routing.tables import BaseConfig, TableConfig
 from crescando.types import MessageKind, ProcessId, Verdict
+
+if TYPE_CHECKING:
+    from crescando.engine.table_profiles import TableProfile
+else:
+    lazy_import(globals(), "crescando.engine.table_profiles", "TableProfile")
 
 CANCELLED_UNSENT = "the operation was cancelled before it was sent"
 

@@ -5,20 +5,34 @@ processes so that it relieves the fullest; the move is proposed only if the gain
 """
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from crescando.common import scopes
+from crescando.common.lazy import lazy_import
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.placement import (
-    RangeSizes,
-    best_move,
-    cut,
-    measured_borders,
-    rows_per_process,
-)
 from crescando.types import KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.routing.rubberband.placement import (
+        RangeSizes,
+        best_move,
+        cut,
+        measured_borders,
+        rows_per_process,
+    )
+else:
+    lazy_import(
+        globals(),
+        "crescando.routing.rubberband.placement",
+        "RangeSizes",
+        "best_move",
+        "cut",
+        "measured_borders",
+        "rows_per_process",
+    )
 
 SUBRANGES = 16
 """Number of sub-ranges of each key range whose rows are counted."""

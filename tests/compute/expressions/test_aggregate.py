@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crescando.compute.columns.dictionary import Dictionary
-from crescando.compute.expressions.aggregate import Accumulator, States, finish, merge_states
+from crescando.compute.expressions.aggregate import Accumulator, finish, merge_states
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.values import Value
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType

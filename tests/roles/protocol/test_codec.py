@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from crescando.compute.expressions.aggregate import States
+from crescando.compute.expressions.states import States
 from crescando.compute.statement.shape import Column
 from crescando.consensus.base import NO_BALLOT, Ballot
 from crescando.consensus.membership import Change, MembershipHistory

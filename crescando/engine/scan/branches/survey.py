@@ -14,8 +14,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.common.lazy import lazy_import
-from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.expressions.values import to_column
+from crescando.compute.statement.shape import column_bytes
 from crescando.engine import preparing
 from crescando.engine.preparing import LongTable, RowSample, SampledColumn
 

@@ -1,30 +1,42 @@
 """Admit the joins that an engine receives, and keep their indexes and copies of tables."""
 
+from __future__ import annotations
+
 from collections import OrderedDict
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dtypes import PHYSICAL
-from crescando.compute.columns.frame_of_reference import FrameOfReference
 from crescando.compute.columns.sort_keys import I64
-from crescando.compute.expressions.constants import validate_column
 from crescando.compute.expressions.values import Value, from_column, recode
 from crescando.compute.statement.owned_ranges import WHOLE, coverage
 from crescando.compute.statement.relations import JoinRefusedError, Lack, decode_copy, is_narrowed
-from crescando.compute.statement.row_keys import with_row_key
 from crescando.compute.statement.shape import Column, Operation
 from crescando.engine.base import Rows
-from crescando.engine.join_plan import JoinPlan
 from crescando.engine.scan.joins.kept import KeptIndexes
-from crescando.engine.scan.programs.states import TableState, TableStates
-from crescando.engine.storage.table import ScanTable
-from crescando.engine.validate import StaleShape, fits, validate_scalars
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.compute.columns.frame_of_reference import FrameOfReference
+    from crescando.compute.expressions.constants import validate_column
+    from crescando.compute.statement.row_keys import with_row_key
+    from crescando.engine.join_plan import JoinPlan
+    from crescando.engine.scan.programs.states import TableState, TableStates
+    from crescando.engine.storage.table import ScanTable
+    from crescando.engine.validate import StaleShape, fits, validate_scalars
+else:
+    lazy_import(globals(), "crescando.compute.columns.frame_of_reference", "FrameOfReference")
+    lazy_import(globals(), "crescando.compute.expressions.constants", "validate_column")
+    lazy_import(globals(), "crescando.compute.statement.row_keys", "with_row_key")
+    lazy_import(globals(), "crescando.engine.scan.programs.states", "TableState")
+    lazy_import(globals(), "crescando.engine.storage.table", "ScanTable")
+    lazy_import(globals(), "crescando.engine.validate", "StaleShape", "fits", "validate_scalars")
 
 COPY_BYTES_MAX = 256 << 20
 """The memory limit of an engine's copies of tables; the least recently used is evicted."""

@@ -9,19 +9,14 @@ from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
 from crescando.compute.columns.sort_keys import I64, KEY_MIN
-from crescando.compute.expressions.aggregate import (
-    Accumulator,
-    States,
-    column_bytes,
-    count_states,
-    is_holistic,
-)
+from crescando.compute.expressions.aggregate import Accumulator, count_states, is_holistic
 from crescando.compute.expressions.grouping import MERGING_FACTOR, merge_groups
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.values import Value, from_column, to_column
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.relations import split_id
 from crescando.compute.statement.row_errors import LARGE_RESULT
-from crescando.compute.statement.shape import Apply, Column, ColumnRef, Shape, Term
+from crescando.compute.statement.shape import Apply, Column, ColumnRef, Shape, Term, column_bytes
 from crescando.engine import group_filters
 from crescando.engine.group_filters import GroupColumns, GroupSelector, hashed_terms, take_groups
 from crescando.engine.scan.programs.assembler import FALSE

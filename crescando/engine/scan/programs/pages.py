@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64
-from crescando.compute.expressions.aggregate import States
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.values import Value, to_column
 from crescando.compute.statement.row_errors import LARGE_RESULT
 from crescando.engine import paging

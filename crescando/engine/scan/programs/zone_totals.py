@@ -8,7 +8,8 @@ import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, key_floats
 from crescando.compute.columns.system_columns import descriptor_indexes
-from crescando.compute.expressions.aggregate import States, accumulator_of, count_states
+from crescando.compute.expressions.aggregate import accumulator_of, count_states
+from crescando.compute.expressions.states import States
 from crescando.compute.kernels.comparing import float_keys
 from crescando.compute.kernels.program_columns import Layout
 from crescando.compute.kernels.program_format import ROW_BITS

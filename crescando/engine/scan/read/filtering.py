@@ -3,8 +3,8 @@
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64
-from crescando.compute.expressions.aggregate import States
 from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.states import States
 from crescando.compute.expressions.values import Value
 from crescando.engine import group_filters
 from crescando.engine.group_filters import GroupColumns, GroupSelector, take_groups

@@ -18,12 +18,11 @@ from crescando.client.memory.guard import ClientGuard
 from crescando.client.memory.pool import POOL, PoolReservation, revocation
 from crescando.common.cgroups import usable_cores
 from crescando.common.clock import time
-from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.functions.plugins import is_plugin
 from crescando.compute.guard import claim_whole
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.row_errors import read_failed
-from crescando.compute.statement.shape import Column
+from crescando.compute.statement.shape import Column, column_bytes
 from crescando.errors import CrescandoError, ReadCancelledError, ReadFailedError, StatementError
 from crescando.expressions.values.columns import null_column
 from crescando.query.execute.analytic import (

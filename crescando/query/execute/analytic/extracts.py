@@ -18,9 +18,8 @@ from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.futures.waiting import Deadline
 from crescando.client.memory.pool import POOL
-from crescando.compute.expressions.aggregate import column_bytes
 from crescando.compute.statement.row_keys import without_row_key
-from crescando.compute.statement.shape import Column
+from crescando.compute.statement.shape import Column, column_bytes
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
 from crescando.expressions.binder.arguments import read_template
 from crescando.expressions.display import as_sql

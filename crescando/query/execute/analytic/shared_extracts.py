@@ -15,7 +15,7 @@ from crescando.client.execution.handles import read_together
 from crescando.client.execution.stamps import Stamps, new_nonce, stamp_request, stamps_of
 from crescando.client.memory.pool import POOL
 from crescando.common.threads import Mutex
-from crescando.compute.expressions.aggregate import column_bytes
+from crescando.compute.statement.shape import column_bytes
 from crescando.errors import PluginError, RefusedError
 from crescando.query.execute.analytic.extracts import ExtractFetch, KeptPages, Pages, TableExtract
 from crescando.schema import TableSchema

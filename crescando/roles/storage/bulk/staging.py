@@ -17,11 +17,11 @@ Invariants:
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from crescando.common.lazy import lazy_import
 from crescando.common.scopes import common
 from crescando.compute.columns.buffers import MalformedRowsError
-from crescando.compute.statement.encoded_rows import EncodedRows
 from crescando.compute.statement.load_steps import (
     REMOVALS,
     Abort,
@@ -58,6 +58,11 @@ from crescando.routing.control import CloseLoad, HaveLoad
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.routing.store import StoreConfig
 from crescando.types import FULL_RING, LoadId, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.compute.statement.encoded_rows import EncodedRows
+else:
+    lazy_import(globals(), "crescando.compute.statement.encoded_rows", "EncodedRows")
 
 FETCH_S = 0.5
 """Time without progress from the source of a requested chunk, after which the next source is tried."""
