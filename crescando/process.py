@@ -35,6 +35,8 @@ class Output(msgspec.Struct, kw_only=True, eq=False):
         Slow work for the driver's worker thread. Its result returns through `on_executed`.
     background : Any or None
         Like `execute`, but the two may run at the same time.
+    warning : str
+        If not empty, a message for the operator's log.
     wake_at_s : float or None
         When to run another turn if no input arrives before.
     stop : str
@@ -47,6 +49,7 @@ class Output(msgspec.Struct, kw_only=True, eq=False):
     send: list[tuple[ProcessId, Any]] = []
     execute: Any = None
     background: Any = None
+    warning: str = ""
     wake_at_s: float | None = None
     stop: str = ""
 

@@ -234,6 +234,8 @@ class Pump:
             self._execute(output.execute)
         if output.background is not None and self._execute is not None:
             self._execute(output.background)
+        if output.warning:
+            logger.warning("process %s: %s", self.core.me, output.warning)
         if output.stop:
             level = logging.INFO if output.stop.startswith((DRAINED, LEFT)) else logging.WARNING
             logger.log(level, "process %s stopped itself: %s", self.core.me, output.stop)

@@ -20,7 +20,7 @@ from typing import Any
 
 from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
-from crescando.levels import LEVEL, VERSION, level_of
+from crescando.levels import FIRST_LEVEL, LEVEL, PREVIOUS_LEVEL, VERSION, level_of, release_of
 from crescando.locking.messages import LockReport, LockRequests
 from crescando.process import Output, Usage, earliest
 from crescando.routing.base import Config
@@ -136,6 +136,7 @@ class Router[C: Config]:
         self.forwarder = Forwarder()
         self.relayed = RelayedPeers()
         self._foreign: set[ProcessId] = set()  # Connected routers of other epochs.
+        self._unsupported: set[str] = set()  # The names of the refused clients that have been logged.
         self._is_leaderless = True
         # A broadcast that has `is_quiet` needs flushing only after relevant input or at its wake-up time.
         self._may_be_quiet = hasattr(broadcast, "is_quiet")
@@ -477,15 +478,26 @@ class Router[C: Config]:
         return self._credit_for[1]
 
     def _welcome(self, peer: ProcessId) -> None:
-        # A process submits nothing before its welcome, so an unsupported client can never write.
-        is_unsupported = peer.role == "client" and self._connected.get(peer) == ""
-        if is_unsupported or peer in self.log.mseq.departed:
+        if peer.role == "client" and self._connected.get(peer) == "":
+            self._refuse_unsupported(peer)
+            return
+        if peer in self.log.mseq.departed:
             self._expel(peer)
             return
         learned = self._taken(peer) if self._is_leading else self.log.mseq.learned_of(peer)
         leader = self.broadcast.leader
         ballot = self._lead_ballot or self.broadcast.ballot
         self._out.send.append((peer, RouterWelcome(ballot, self._is_leading, leader, learned, self._credit)))
+
+    def _refuse_unsupported(self, client: ProcessId) -> None:
+        """Turn away a client of 0.7.0, which submits nothing without a welcome and can receive no reason."""
+        self._expel(client)
+        if client.node not in self._unsupported:
+            self._unsupported.add(client.node)
+            self._out.warning = (
+                f"refusing the client {client.node}, which runs crescando {release_of(FIRST_LEVEL)}; upgrade "
+                f"it to {release_of(PREVIOUS_LEVEL)} or later"
+            )
 
     def _expel(self, peer: ProcessId) -> None:
         """Notify a process that it is not a member. Its departure record may have been evicted."""

@@ -131,6 +131,8 @@ def test_a_client_that_states_no_version_is_refused_and_listed(leads: bool) -> N
     assert to(output, CLIENT, Expelled)
     assert not to(output, CLIENT, RouterWelcome)
     assert desk.router.client_versions[CLIENT] == ""
+    assert "runs crescando 0.7.0; upgrade it" in output.warning
+    assert not desk.take(CLIENT, RouterHello()).warning
 
 
 def test_a_follower_names_the_leader_and_takes_nothing() -> None:
