@@ -65,7 +65,8 @@ def test_a_line_names_the_interpreter_if_it_computes_the_remainder(store, window
     for explain in ("EXPLAIN", "EXPLAIN ANALYZE"):
         plan = store.sql(f"{explain} SELECT {window} FROM sales GROUP BY shop").column("QUERY PLAN")
 
-        assert plan[0] == "DuckDB over 1 fragment at one log position"
+        executor = "Interpreter" if is_interpreted else "DuckDB"
+        assert plan[0] == f"{executor} over 1 fragment at one log position"
         assert ("  executor: the interpreter, with DuckDB as its fallback" in plan) == is_interpreted
 
 
@@ -91,7 +92,7 @@ def test_the_fallback_of_a_join_shows_its_fragments(store):
     query = "SELECT count(*) FROM sales JOIN shops s ON s.id = shop WHERE price > 1"
     plan = store.sql(f"EXPLAIN {query}").column("QUERY PLAN")
 
-    assert plan[plan.index("Fallback:") + 1] == "  DuckDB over 2 fragments at one log position"
+    assert plan[plan.index("Fallback:") + 1] == "  Interpreter over 2 fragments at one log position"
 
 
 def test_explain_analyze_says_why_a_program_has_declined(store, monkeypatch):

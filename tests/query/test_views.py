@@ -42,7 +42,7 @@ CREATE VIEW ids AS SELECT id FROM users UNION SELECT cents FROM large;
 CREATE VIEW one AS SELECT 1 AS n
 """
 
-SCAN, JOIN, DUCKDB = "(native, shared scan)", "Shared join", "DuckDB"
+SCAN, JOIN, CLIENT = "(native, shared scan)", "Shared join", " over "
 
 
 @pytest.fixture(scope="module")
@@ -93,18 +93,18 @@ DEFINITIONS = {x: (y, z) for x, y, z in re.findall(r"CREATE VIEW (\w+) (\(.*?\))
         ("SELECT * FROM sales JOIN large USING (id)", JOIN),
         ("SELECT id FROM orders WHERE user_id IN (SELECT id FROM adults)", JOIN),
         ("SELECT id FROM users u WHERE NOT EXISTS (SELECT * FROM large WHERE user_id = u.id)", JOIN),
-        ("SELECT o.id, seven, next FROM orders o LEFT JOIN adults a ON a.id = o.user_id", DUCKDB),
+        ("SELECT o.id, seven, next FROM orders o LEFT JOIN adults a ON a.id = o.user_id", CLIENT),
         ("SELECT u.id FROM users u LEFT JOIN sales s ON s.name = u.name WHERE s.id IS NULL", JOIN),
-        ("SELECT id FROM owners WHERE name IS NULL UNION SELECT 0", DUCKDB),
+        ("SELECT id FROM owners WHERE name IS NULL UNION SELECT 0", CLIENT),
         ("SELECT count(*), max(total) FROM totals", JOIN),
         ("SELECT * FROM totals JOIN users ON id = user_id", JOIN),
-        ("SELECT count(*) FROM top", DUCKDB),
-        ("SELECT * FROM spenders WHERE name IN (SELECT who FROM adults)", DUCKDB),
-        ("SELECT * FROM top WHERE cents < 900", DUCKDB),
-        ("SELECT * FROM ranked WHERE id = 3", DUCKDB),
-        ("SELECT * FROM ids, one", DUCKDB),
-        ("WITH adults AS (SELECT 5 AS id) SELECT * FROM adults", DUCKDB),
-        ("WITH users AS (SELECT 9 AS id) SELECT a.id, u.id FROM adults a, users u", DUCKDB),
+        ("SELECT count(*) FROM top", CLIENT),
+        ("SELECT * FROM spenders WHERE name IN (SELECT who FROM adults)", CLIENT),
+        ("SELECT * FROM top WHERE cents < 900", CLIENT),
+        ("SELECT * FROM ranked WHERE id = 3", CLIENT),
+        ("SELECT * FROM ids, one", CLIENT),
+        ("WITH adults AS (SELECT 5 AS id) SELECT * FROM adults", CLIENT),
+        ("WITH users AS (SELECT 9 AS id) SELECT a.id, u.id FROM adults a, users u", CLIENT),
     ],
 )
 def test_results_equal_those_of_sqlite(shared, query, path):
@@ -155,11 +155,11 @@ def with_queries(definitions, query):
         ("SELECT id FROM orders WHERE id IN (SELECT n FROM (SELECT id AS n FROM users WHERE id < ?))", JOIN),
         ("SELECT * FROM (SELECT id + ? AS n FROM users)", SCAN),
         ("SELECT * FROM (SELECT id, id FROM users WHERE id < ?)", SCAN),
-        ("WITH u AS MATERIALIZED (SELECT id FROM users WHERE id < ?) SELECT * FROM u", DUCKDB),
+        ("WITH u AS MATERIALIZED (SELECT id FROM users WHERE id < ?) SELECT * FROM u", CLIENT),
         ("WITH u AS (SELECT id FROM users) SELECT id FROM users WHERE id < ?", JOIN),
         (
             "SELECT id FROM users u WHERE id IN (SELECT * FROM (SELECT id FROM top WHERE id < age + ?))",
-            DUCKDB,
+            CLIENT,
         ),
     ],
 )
@@ -186,7 +186,7 @@ def test_a_merged_subquery_follows_its_table(store):
 def test_nested_with_queries_do_not_expand_without_limit(store):
     steps = (f"q{n + 1} AS (SELECT a.k FROM q{n} a JOIN q{n} b USING (k))" for n in range(30))
     plan = store.sql(f"EXPLAIN WITH q0 AS (SELECT k FROM t), {', '.join(steps)} SELECT * FROM q30")
-    assert DUCKDB in plan.rows()[0][0]
+    assert CLIENT in plan.rows()[0][0]
 
 
 def test_filters_reach_the_table_of_a_view_in_duckdb(shared, monkeypatch):

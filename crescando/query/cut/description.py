@@ -33,8 +33,8 @@ def described(
     if interprets:
         lines.append("executor: the interpreter, with DuckDB as its fallback")
     lines.append(f"query: {parts.remainder.programs.get(values).sql}")
-    # The heading names DuckDB in either case, since examples in released manuals compare it.
-    return [f"DuckDB over {counted(len(parts.fragments), 'fragment')} at one log position", *indented(lines)]
+    executor, fragments = "Interpreter" if interprets else "DuckDB", counted(len(parts.fragments), "fragment")
+    return [f"{executor} over {fragments} at one log position", *indented(lines)]
 
 
 def _fragment_lines(run: StatementRun, fragment: Fragment, values: ParamValues) -> list[str]:

@@ -43,10 +43,10 @@ def test_a_rule_moves_its_queries_into_storage(store, rule, monkeypatch):
         assert Counter(in_storage(store, query)) == Counter(in_duckdb(store, query)), query
 
     # Some typed rules would have the same effect, but do not accept every query.
-    others = [each for each in rules.RULES if each.when is rules.Pass.FORMS and each.function is not rule]
-    monkeypatch.setattr(rules, "RULES", others)
+    others = [each for each in rules.rules_of(rules.Pass.FORMS) if each.function is not rule]
+    monkeypatch.setattr(rules, "rules_of", lambda when: others if when is rules.Pass.FORMS else [])
     for query in CASES[rule]:
-        assert "DuckDB" in store.sql(f"EXPLAIN {query}").rows()[0][0], query
+        assert store.sql(f"EXPLAIN {query}").rows()[0][0].startswith(("Interpreter", "DuckDB")), query
 
 
 @pytest.mark.parametrize(
