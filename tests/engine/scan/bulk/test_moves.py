@@ -8,6 +8,8 @@ import numpy as np
 import pytest
 
 from crescando.compute.statement import owned_ranges
+from crescando.compute.statement.encoded_rows import EncodedValues
+from crescando.compute.statement.shape import column_of
 from crescando.engine.kv import range_snapshot as kv_pieces
 from crescando.engine.kv import table as kv_tables
 from crescando.engine.scan.bulk import range_snapshot as pieces
@@ -17,6 +19,7 @@ from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Segment, SegmentSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.errors import InvariantError
+from crescando.schema import DataType
 from tests.engine.differential import Play, Shares
 from tests.engine.evolving import KINDS, Evolving, fleet
 from tests.engine.moves import Counted, Moving
@@ -127,13 +130,15 @@ def no_still(patch: pytest.MonkeyPatch) -> None:
 
 
 def hidden_key_forgotten(patch: pytest.MonkeyPatch) -> None:
-    gather = pieces.gather
+    values_of = pieces.RowsSnapshot._values
 
-    def planted(column_id: int, *rest: Any) -> Any:
-        values, valid = gather(column_id, *rest)
-        return (np.zeros_like(values) if column_id == tables.HIDDEN_ORDINAL else values), valid
+    def planted(self: Any, snapshot: Any, column_id: int, kind: DataType, rows: Any) -> Any:
+        if column_id != tables.HIDDEN_ORDINAL:
+            return values_of(self, snapshot, column_id, kind, rows)
+        n_rows = len(np.arange(snapshot.n_rows)[rows])
+        return EncodedValues.of(column_of(kind, [0] * n_rows))
 
-    patch.setattr(pieces, "gather", planted)
+    patch.setattr(pieces.RowsSnapshot, "_values", planted)
 
 
 def collection_beside(patch: pytest.MonkeyPatch) -> None:
