@@ -32,7 +32,6 @@ from crescando.spark.files import once
 from crescando.spark.key_order import Bound, KeyOrder, bounds_of, decode_bounds, encode_bounds, interval_sizes
 from crescando.spark.selection import Aggregate, Fragment, Selection
 from crescando.spark.snapshots import Snapshot, check_where, explained_expiry
-from crescando.spark.snapshots import fetch_schema as fetch_schema  # Earlier releases have it here.
 
 TASK_BYTES_MIN = 4 << 20
 """A table gets a partition for each of Spark's cores only if each has this size."""

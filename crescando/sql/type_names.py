@@ -37,9 +37,7 @@ def read_type(cursor: TokenCursor) -> DataType:
         word = "varchar"
     elif cursor.accept("blob sub_type text"):
         word = "text"
-    elif cursor.accept("double precision"):
-        cursor.accept("precision")  # Release 0.2.0 accepted the word twice.
-    else:
+    elif not cursor.accept("double precision"):
         cursor.take()
     name, sizes = _TYPES[word], list[int]()
     while cursor.accept(",") if sizes else not cursor.accept("( )") and cursor.accept("("):

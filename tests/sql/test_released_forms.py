@@ -1,11 +1,11 @@
-"""Statements that 0.2.0 accepted, on definitions as it stored them."""
+"""Statements on definitions as earlier releases stored them, and the limits of concatenation."""
 
 from decimal import Decimal
 
 import pytest
 
 import crescando
-from crescando.errors import ConstraintError, ReadFailedError
+from crescando.errors import ConstraintError, ReadFailedError, StatementError
 
 
 @pytest.fixture(scope="module")
@@ -16,10 +16,18 @@ def store():
         yield opened
 
 
-def test_concat_takes_any_separator_and_count(store):
-    values = ", ".join(["i"] * 100 + ["NULL"] * 100 + ["2"])
-    rows = store.sql(f"SELECT concat({values}), concat_ws(0, {values}) FROM t").rows()
-    assert rows == [("1" * 100 + "2", "10" * 100 + "2")]
+@pytest.mark.parametrize(
+    ("call", "sqlstate"), [("concat_ws(0, i)", "42883"), (f"concat({', '.join('i' * 101)})", "54023")]
+)
+def test_concat_has_the_limits_of_postgresql(store, call, sqlstate):
+    with pytest.raises(StatementError) as caught:
+        store.sql(f"SELECT {call} FROM t")
+    assert caught.value.sqlstate == sqlstate
+
+
+def test_a_json_array_can_have_more_members_than_a_call(store):
+    values = ", ".join(["NULL"] * 100 + ["i"] * 100 + ["NULL"] * 50 + ["2"])
+    assert store.sql(f"SELECT json_array({values})::text FROM t").rows() == [(str([1] * 100 + [2]),)]
 
 
 def test_view_can_be_replaced_by_its_original_query(store):

@@ -403,7 +403,7 @@ class Load:
             if each.evidence is None or len(each.evidence) != (len(each.chunks) if self._plan.notes else 0):
                 raise StatementError(
                     f"partition {each.partition} was staged without the constraints and defaults of table "
-                    f"{self.ticket.table!r}; upgrade the worker, and pass its receipt on unmodified"
+                    f"{self.ticket.table!r}; pass the worker's receipt on unmodified"
                 )
         return ordered
 

@@ -176,7 +176,7 @@ class LoadPlan:
 
     @property
     def needs_checks(self) -> bool:
-        """Whether workers do more than convert rows, which one of an older release would omit."""
+        """Whether workers check or complete the rows, in addition to converting them."""
         return bool(self.rules or self.defaulted or self.formulas or self.marks)
 
     def check_generated(self) -> None:

@@ -53,7 +53,7 @@ PAUSE_S = 2.0
 READ_AHEAD_BYTES = 384 << 20
 """The size of a moderate rest for each storage process, counted as widened columns.
 
-It covers every result of version 0.6.0, which fetched them whole and allowed 256 MiB of values.
+It covers every result with up to 256 MiB of values.
 """
 
 

@@ -130,7 +130,7 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     supplied : tuple of (int, int)
         The id of each identity column in which the rows have keys, with the furthest of them.
     digest : tuple of (int, int), or None
-        A digest of the rows, by which a repeat is recognised; None from a worker of an older release.
+        A digest of the rows, by which a repeat is recognised.
     stable_digest : tuple of (int, int), or None
         The same without the ticket's `varying` columns; None if it has none.
     """

@@ -384,7 +384,7 @@ def _row_hash(op: str, types: Types) -> DataType:
 
 
 EAGER_COALESCE = "eager_coalesce"
-"""COALESCE that fails if any argument does, even an unneeded one. Only the replay of old logs uses it."""
+"""COALESCE that fails if any argument does, even an unneeded one. Only `durability.upgrade` produces it."""
 
 _OPERATORS = {
     name: AllowedOperator(name, (least, most), typing)

@@ -137,7 +137,7 @@ def index_name(schema: TableSchema, columns: Sequence[str]) -> str:
 def with_referenced_widths(schema: TableSchema, catalog: Catalog, known: Collection[str] = ()) -> TableSchema:
     """Store each column of a foreign key, other than the `known` keys, as narrow or wide as its target.
 
-    Keys match by their stored values. 0.2.0 stored every precision in 18 digits, and so accepted any mixture.
+    Keys match by their stored values, but PostgreSQL accepts a foreign key between any two precisions.
     """
     for key in schema.enforced:
         if not isinstance(key, ForeignKey) or key.name in known:

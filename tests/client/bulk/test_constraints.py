@@ -292,7 +292,7 @@ def test_a_commit_follows_earlier_writes_and_overtakes_those_that_wait_for_it(st
 def test_a_commit_without_validation_is_refused(store):
     begun, receipts = staged(store, "child", {"parent": [9]})
     old = PartReceipt.decode(msgspec.msgpack.encode(msgspec.msgpack.decode(receipts[0].encode())[:8]))
-    with pytest.raises(StatementError, match="upgrade the worker"):
+    with pytest.raises(StatementError, match="receipt on unmodified"):
         begun.commit([old])
     with locked(store._dispatcher, ["child"], None) as held:
         version = held["child"].version

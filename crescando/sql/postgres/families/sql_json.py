@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from functools import reduce
 from itertools import product
 
+from crescando.compute.functions.registry import VARIADIC_MAX
 from crescando.sql.postgres import operators, rules
 from crescando.sql.postgres.overloads import bound, filtered, plain_call
 from crescando.sql.postgres.types import BOOL, BYTEA, INT8, RECORD, TEXT, UNKNOWN, Type
@@ -74,7 +75,11 @@ def _without_nulls(brackets: str, members: Sequence[tuple[Node, Value]]) -> Valu
     for is_kept, enclosed in members:
         inner = function("left", function("substr", converted(enclosed, TEXT).node, literal(2)), literal(-1))
         strings.append(Value(_only_if(is_kept, inner), TEXT))
-    listed = _built("concat_ws", Value(literal(", "), TEXT), *strings).node if strings else literal("")
+    comma, n_max = Value(literal(", "), TEXT), VARIADIC_MAX - 1
+    while len(strings) > n_max:  # NULLIF keeps a group without members from adding a comma.
+        group = _built("concat_ws", comma, *strings[:n_max]).node
+        strings[:n_max] = [Value(function("nullif", group, literal("")), TEXT)]
+    listed = _built("concat_ws", comma, *strings).node if strings else literal("")
     parts = literal(brackets[0]), listed, literal(brackets[1])
     return converted(Value(reduce(lambda a, b: binary(a, "||", b), parts), TEXT), _JSON)
 

@@ -77,36 +77,16 @@ def _printed(value: Value) -> Value:
     return converted(padded(value), TEXT)
 
 
-@rules.CALLS.on("format")
+@rules.CALLS.on("format", "concat_ws")
 def _assembled(name: str, arguments: Sequence[Value], _call: rules.Call) -> Value | None:
     if len(arguments) > VARIADIC_MAX:
         raise PostgresError("54023", f"a function takes at most {VARIADIC_MAX - 1} values")
     return overloaded(name, [*arguments[:1], *map(_printed, arguments[1:])])
 
 
-@rules.CALLS.on("concat_ws")
-def _joined(name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
-    """Unlike PostgreSQL, accept any separator and any number of values."""
-    if len(arguments) < 2:
-        return None
-    separator, *parts = map(_printed, arguments)
-    if arguments[0].type.category == "string":  # A char(n) separator loses its padding.
-        separator = converted(arguments[0], TEXT)
-    if len(parts) < VARIADIC_MAX:
-        return overloaded(name, [separator, *parts])
-    groups = []
-    for at in range(0, len(parts), VARIADIC_MAX - 1):
-        nodes = [each.node for each in parts[at : at + VARIADIC_MAX - 1]]
-        # A group of NULLs must not add a separator.
-        is_empty = Node("is", this=function("coalesce", *nodes), expression=literal(None))
-        branch = Node("if", this=Node("not", this=is_empty), true=function(name, separator.node, *nodes))
-        groups.append(Value(Node("case", ifs=[branch]), TEXT))
-    return _joined(name, [separator, *groups], call)
-
-
 @rules.CALLS.on("concat")
 def _concatenated(_name: str, arguments: Sequence[Value], call: rules.Call) -> Value | None:
-    return _joined("concat_ws", [Value(literal(""), TEXT), *arguments], call)
+    return _assembled("concat_ws", [Value(literal(""), TEXT), *arguments], call)
 
 
 @rules.CALLS.on("string_agg")
