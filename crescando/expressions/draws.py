@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from random import Random
 
 from crescando.expressions.expression import Call, Expr, call, col, with_children
-from crescando.sql.tree import Node
 
 DRAWS = {"random": ("fraction_of_hash", 1), "gen_random_uuid": ("uuid_of_hashes", 2)}
 """The operator that computes each function, and its number of hashes."""
@@ -35,11 +34,6 @@ def with_fixed_draws(expression: Expr, seed: int, row_key: Sequence[str]) -> Exp
         return drawn[id(part)]
 
     return fixed(expression) if has_draws(expression) else expression
-
-
-def is_draw(node: Node) -> bool:
-    """Return whether a node calls one of `DRAWS`."""
-    return node.key == "function" and node.this in DRAWS
 
 
 def has_draws(expression: Expr) -> bool:

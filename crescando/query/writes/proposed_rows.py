@@ -44,7 +44,7 @@ class Proposed:
     """The proposed rows in a table of their own, each tagged with its number."""
 
     def __init__(self, change: LargeChange, area: StagingArea, write: Insert, *, checks: bool) -> None:
-        self._change, self._area, self._table = change, area, write.target.schema
+        self._change, self._table = change, write.target.schema
         table, self._seed = self._table, int.from_bytes(change.dispatcher.nonce()[:7])
         self._skips = write.conflict is not None and write.conflict.action not in ("DO UPDATE", "REPLACE")
         self.staged: StagingTable = area.create(table, table.column_names, DataType.INT64)

@@ -26,14 +26,12 @@ ORPHAN_LEASE_S = 3.0
 class LoadExpiry:
     """One supervisor's timers for the leases of open loads.
 
-    `delay_s` is how much longer each supervisor waits than the previous one. `n_expired` counts the expiries
-    submitted.
+    `delay_s` is how much longer each supervisor waits than the previous one.
     """
 
     def __init__(self, me: ProcessId, delay_s: float) -> None:
         self.me = me
         self.wake_at_s: float | None = None
-        self.n_expired = 0
         self._delay_s = delay_s
         self._config: StoreConfig | None = None
         self._expires_s: dict[tuple[LoadId, int], float] = {}
@@ -56,7 +54,6 @@ class LoadExpiry:
         due = [key for key, expires_s in self._expires_s.items() if now_s >= expires_s + delay_s]
         for key in due:
             self._expires_s[key] = now_s + RETRY_S
-        self.n_expired += len(due)
         first_s = earliest(*self._expires_s.values())
         self.wake_at_s = None if first_s is None else first_s + delay_s
         return [ExpireLoad(load, renewals) for load, renewals in due]

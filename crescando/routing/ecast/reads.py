@@ -68,8 +68,6 @@ class ReadRouter[C: Config]:
 
     Attributes
     ----------
-    injected, refused : int
-        Counts of the reads routed and the attempts refused.
     waiting : dict of ProcessId to deque
         The routed reads of each destination. Empty queues are removed.
     needed_round : int
@@ -79,8 +77,6 @@ class ReadRouter[C: Config]:
     def __init__(self, limits: RouterLimits) -> None:
         self.limits = limits
         self.quota = ReadQuota(limits)
-        self.injected = 0
-        self.refused = 0
         self.needed_round = 0
         self._held: dict[ProcessId, deque[_HeldReads]] = {}
         self.waiting: dict[ProcessId, deque[_QueuedReads]] = {}
@@ -233,7 +229,6 @@ class ReadRouter[C: Config]:
             # Count it now, so that the next client in this turn sees the reduced capacity.
             self._queued_bytes[process] = self._queued_bytes.get(process, 0) + part.n_bytes
             self.quota.add(part.sender, len(part), part.n_bytes)
-            self.injected += len(part)
 
     def _rank(self, process: ProcessId, outboxes: Mapping[ProcessId, Outbox[C]]) -> int:
         """Rank a destination: idle if it has been sent everything, else busy, or full at a queue limit."""
@@ -254,7 +249,6 @@ class ReadRouter[C: Config]:
         is_final: bool = False,
         pauses: bool = False,
     ) -> None:
-        self.refused += len(numbers)
         self._refusals.append((client, ReadRefused(tuple(numbers), reason, is_final, pauses)))
 
 

@@ -394,6 +394,6 @@ def position_of(node: Node) -> int:
     return start_of(node) + 1
 
 
-def stored_sql(node: Node, level: int = 0) -> str:
+def stored_sql(node: Node) -> str:
     """Return a bound expression or query as the catalog stores it."""
-    return printed(resolved(node), level)
+    return printed(resolved(node))

@@ -21,13 +21,10 @@ _NULL = 1 << 30
 
 
 class Numbering:
-    """Numbers the distinct (parent, value) pairs, by a direct-address array of *cells* or a hash table.
+    """Numbers the distinct (parent, value) pairs, by a direct-address array of *cells* or a hash table."""
 
-    The expected number of rows, and a `span` that the values are known to lie below, save rebuilding either.
-    """
-
-    def __init__(self, n_rows: int = 0, span: int = 0) -> None:
-        self.size, self._n_rows, self._span = 0, n_rows, span if span <= CELLS_MAX else 0
+    def __init__(self) -> None:
+        self.size = self._n_rows = 0
         self._known: list[tuple[I64, I64]] = []
         """The parents and keys by number, from which either table is rebuilt."""
         self._cells: I32 = np.zeros(0, np.int32)
@@ -40,9 +37,7 @@ class Numbering:
         parents, self._n_rows = np.require(parents, np.int64, ("C", "W")), self._n_rows + len(data)
         nulls = None if value.valid is None or value.valid.all() else (~value.valid).nonzero()[0]
         keys = np.require(data, np.int64, ("C", "W")) if nulls is None else data.astype(np.int64)
-        if self._span:
-            self._cover(n_parents, 0, self._span - 1)
-        elif len(keys):
+        if len(keys):
             self._cover(n_parents, int(data.min()), int(data.max()))
         if self._table is None:
             if nulls is not None:

@@ -38,13 +38,9 @@ from crescando.query.typer import Typing
 from crescando.query.typer.columns import typed_constant
 from crescando.query.typer.expressions import TypedExpression, constant_of
 from crescando.schema import DIGITS_MAX, DataType
-from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.constant import Constant
 
-_BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
-
-FUNCTIONS = frozenset({*SIGNATURES, "generate_series", "unnest"}) - AGGREGATES
-"""The functions that need DuckDB."""
+_BOOL, _INT, _FLOAT = DataType.BOOL, DataType.INT64, DataType.FLOAT64
 
 _RANGE_TYPE = DataType.decimal(38, DIGITS_MAX)
 """The type of the keys and offsets of a RANGE frame over exact numbers."""

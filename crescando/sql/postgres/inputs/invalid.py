@@ -15,10 +15,10 @@ def quoted(string: str) -> str:
     return f'"{string}"' if len(string) <= SHOWN_MAX else f'"{string[:SHOWN_MAX]}..."'
 
 
-def bad_syntax(oid: int, string: str, sqlstate: str = "22P02", hint: str = "") -> PostgresError:
+def bad_syntax(oid: int, string: str) -> PostgresError:
     """Return the error for a string that is not a value of the type."""
     name = "timestamp" if oid == oids.TIMESTAMP else oids.type_name(oid)
-    return PostgresError(sqlstate, f"invalid input syntax for type {name}: {quoted(string)}", hint=hint)
+    return PostgresError("22P02", f"invalid input syntax for type {name}: {quoted(string)}")
 
 
 def bad_binary(oid: int) -> PostgresError:
