@@ -29,7 +29,7 @@ _UNRESERVED = (
 
 
 def parse(text: str) -> Parsed:
-    """Parse a query in the store's grammar, or its EXPLAIN.
+    """Parse a query in the store's grammar.
 
     Raises
     ------
@@ -40,8 +40,6 @@ def parse(text: str) -> Parsed:
     cursor, keys = Parser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
-    is_explain = bool(cursor.accept("explain"))
-    is_analyze, is_verbose = cursor.explain_options() if is_explain else (False, False)
     try:
         tree = cursor.query()
     except RecursionError:
@@ -50,9 +48,7 @@ def parse(text: str) -> Parsed:
         raise cursor.error()
     if "." in cursor.keys:
         _drop_schemas(tree)
-    return Parsed(
-        text, tree.linked(), keys, is_explain, cursor.locks, is_analyze=is_analyze, is_verbose=is_verbose
-    )
+    return Parsed(text, tree.linked(), keys, locks=cursor.locks)
 
 
 def _drop_schemas(tree: Node) -> None:
