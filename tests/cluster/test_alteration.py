@@ -14,7 +14,9 @@ import crescando
 from crescando import Check, ColumnDef, DataType, ForeignKey, Identity, TableSchema, Unique
 from crescando.client.alteration import validation
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.changes import alter_table, drop_tables
+from crescando.client.alteration.changes import apply_alteration, drop_tables
+from crescando.client.alteration.definitions import Alteration
+from crescando.client.alteration.dependents import cascaded
 from crescando.client.bulk import part_reader
 from crescando.client.bulk.part_reader import PartReader
 from crescando.errors import (
@@ -72,8 +74,14 @@ def filled(store, name, rows, primary_key=(), **options):
     return table
 
 
-def alter(store, name, change, **options):
-    alter_table(store._dispatcher, name, change, options.pop("timeout_s", None), **options)
+def alter(store, name, change, *, timeout_s=None, using=None, cascade=False):
+    """Like `alter_table`, with the USING and CASCADE of ALTER TABLE."""
+
+    def plan(old, catalog):
+        alteration = Alteration(replace(change(old), id=old.id, version=old.version), using or {})
+        return cascaded(store._dispatcher, catalog, old, alteration) if cascade else alteration
+
+    apply_alteration(store._dispatcher, name, plan, timeout_s)
 
 
 def column(name, **fields):

@@ -19,7 +19,7 @@ from crescando.client.alteration.definitions import (
     prepared_schema,
     requirements,
 )
-from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
+from crescando.client.alteration.dependents import dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, is_empty, null_violation, verify
 from crescando.client.alteration.views import renamed_columns, views_on
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -28,19 +28,12 @@ from crescando.client.locks.catalog import Locked, require_unlocked, table_of
 from crescando.compute.statement.partitioner import with_fingerprint
 from crescando.compute.statement.shape import Column
 from crescando.errors import OUTDATED, RefusedError, StatementError
-from crescando.expressions.binder.arguments import ExpressionLike
 from crescando.roles.protocol.requests import Request
 from crescando.schema import DataType, TableSchema, sources_of
 
 
 def alter_table(
-    dispatcher: Dispatcher,
-    name: str,
-    change: Callable[[TableSchema], TableSchema],
-    timeout_s: float | None,
-    *,
-    using: Mapping[str, ExpressionLike] | None = None,
-    cascade: bool = False,
+    dispatcher: Dispatcher, name: str, change: Callable[[TableSchema], TableSchema], timeout_s: float | None
 ) -> None:
     """Apply the definition that `change` returns, validating or rewriting the rows if necessary.
 
@@ -49,10 +42,6 @@ def alter_table(
     change : callable
         A pure function of the current schema, called again after a race. Columns are matched by id and keep
         their order; one with the id -1 is new.
-    using : mapping, optional
-        By new column name, an expression on the old row that supplies the column's values.
-    cascade : bool
-        Whether to drop the foreign keys and views that depend on what the change removes.
 
     Raises
     ------
@@ -62,9 +51,8 @@ def alter_table(
         If a name is taken, or a foreign key or view would be left without its target.
     """
 
-    def plan(old: TableSchema, catalog: Catalog) -> Alteration:
-        alteration = Alteration(replace(change(old), id=old.id, version=old.version), using or {})
-        return cascaded(dispatcher, catalog, old, alteration) if cascade else alteration
+    def plan(old: TableSchema, _catalog: Catalog) -> Alteration:
+        return Alteration(replace(change(old), id=old.id, version=old.version))
 
     apply_alteration(dispatcher, name, plan, timeout_s)
 
