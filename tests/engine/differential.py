@@ -17,7 +17,7 @@ from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.load_steps import LoadStep
 from crescando.compute.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.base import Failed, Rows
-from crescando.engine.digest import combine, digest_columns
+from crescando.engine.digest import digest_columns
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.write_batches import atomic_units
@@ -25,6 +25,7 @@ from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
+from tests.engine.digests import combine
 from tests.engine.generator import ROWS_MIN, World
 from tests.engine.oracle import Effect, Oracle, canonical, first_rows, inside, rank, shape_reads
 from tests.engine.reports import reports

@@ -23,13 +23,13 @@ from crescando.compute.statement.shape import (
     Term,
 )
 from crescando.engine.base import Image
-from crescando.engine.digest import combine
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.write_results import Count
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import CLIENTS, Answer, Layout, bag
+from tests.engine.digests import combine
 from tests.engine.generator import as_column
 from tests.engine.moves import Moving, Told, travelled
 from tests.engine.oracle import rank

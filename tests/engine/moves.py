@@ -17,12 +17,13 @@ from crescando.compute.statement.operations import Entry
 from crescando.compute.statement.owned_ranges import in_scope
 from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.base import Image, TransferChunk, is_segment_engine
-from crescando.engine.digest import combine, digest_columns
+from crescando.engine.digest import digest_columns
 from crescando.engine.scan.engine import ScanEngine
 from crescando.roles.protocol import codec as wire
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Scope
 from tests.engine.differential import Answer, Layout
+from tests.engine.digests import combine
 from tests.engine.runs import as_entries
 
 Action = Callable[[Any], Any]

@@ -3,10 +3,10 @@
 import pytest
 
 from crescando.compute.statement.shape import Kind, Shape
-from crescando.engine.digest import combine
 from crescando.engine.storage import export
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
+from tests.engine.digests import combine
 from tests.engine.workbench import Bench, apply, par, table
 
 STRING, BYTES, INT64 = DataType.STRING, DataType.BYTES, DataType.INT64

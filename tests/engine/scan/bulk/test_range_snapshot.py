@@ -12,7 +12,7 @@ import pytest
 from crescando.compute.columns.sequential_codes import SequentialCodes
 from crescando.compute.statement.shape import Column, Kind, Shape
 from crescando.engine.base import Image
-from crescando.engine.digest import combine, digest_columns
+from crescando.engine.digest import digest_columns
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.engine import ScanEngine
@@ -21,6 +21,7 @@ from crescando.engine.storage import table as tables
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
+from tests.engine.digests import combine
 from tests.engine.moves import travelled
 from tests.engine.workbench import Bench, apply, par
 from tests.engine.workbench import table as declare

@@ -14,10 +14,10 @@ import pytest
 
 from crescando.compute.expressions import evaluate as terms
 from crescando.compute.statement.shape import ColumnRef, Kind, Operation, Projection, Shape
-from crescando.engine.digest import combine
 from crescando.engine.scan.read import collector as reader
 from crescando.types import FULL_RING
 from tests.engine.differential import CLIENTS, Layout, check_batch, one_engine, split
+from tests.engine.digests import combine
 from tests.engine.generator import KEYS, World
 from tests.engine.oracle import Effect, Oracle
 from tests.engine.sqlite_twin import SqliteTwin, check_effect
