@@ -19,9 +19,6 @@ from crescando.sql.dialects import CRESCANDO, Dialect
 from crescando.sql.lexicon import POSTGRES_ROW, STRING, unescaped
 from crescando.sql.tokens import Token, syntax_error
 
-TOKENS_MAX = CRESCANDO.tokens_max
-"""Tokens of one query in the store's grammar; more raise `SqlError`."""
-
 LENGTH_MAX = 16 << 20
 """Characters of one query in the store's grammar; more raise `SqlError`."""
 

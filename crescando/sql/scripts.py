@@ -28,16 +28,12 @@ class ScriptStatement(NamedTuple):
     start: int
 
 
-def split_statements(script: str) -> list[str]:
+def located_statements(script: str, *, is_strict: bool = False) -> list[ScriptStatement]:
     """Split a script at semicolons outside quotes, comments and routine bodies, omitting empty statements.
 
-    A malformed token extends its statement to the end, so that parsing it reports the error.
+    A malformed token extends its statement to the end, so that parsing it reports the error. Unless
+    `is_strict`, backticks and brackets quote names.
     """
-    return [each.text for each in located_statements(script)]
-
-
-def located_statements(script: str, *, is_strict: bool = False) -> list[ScriptStatement]:
-    """Like `split_statements`, with the offsets. Unless `is_strict`, backticks and brackets quote names."""
     if script[:1].isalpha() and ";" not in (only := script.rstrip(_BLANK).removesuffix(";")):
         return [ScriptStatement(only.rstrip(_BLANK), 0)]
     return [ScriptStatement(text, start) for text, start, _ in _parts(script, is_strict) if text]

@@ -20,7 +20,7 @@ from crescando.compute.statement.shape import with_options
 from crescando.query.ddl.rendering import create_table_statement
 from crescando.query.runner import plan_cache
 from crescando.query.writes.subqueries import Subqueries
-from crescando.sql.lexer import TOKENS_MAX
+from crescando.sql.dialects import CRESCANDO
 
 ROWS = [(1, 10, "x"), (2, 0, None)]
 
@@ -195,7 +195,7 @@ def test_failure_in_returning_reports_whether_the_write_took_effect(store, is_at
 
 def test_large_inserts_take_effect_at_one_position(store):
     n = write_paths.REQUEST_ROWS
-    assert 4 * n > TOKENS_MAX
+    assert 4 * n > CRESCANDO.tokens_max
     written = store.sql("INSERT INTO t (id) VALUES " + ",".join(f"({3 + each})" for each in range(n)))
     assert (written.affected, len(written.positions)) == (n, 1)
     copy = "INTO t SELECT id + 5, 1, 'copy' FROM t"

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import crescando
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
-from crescando.sql.scripts import split_statements
+from tests.sql.scripts import split_statements
 from tests.sql.sqllogic_format import Query, is_right, read_file
 
 DIFFERENCES = {

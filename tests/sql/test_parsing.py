@@ -7,9 +7,10 @@ import pytest
 import crescando
 from crescando.errors import SqlError
 from crescando.sql.dialects import CRESCANDO, POSTGRES
-from crescando.sql.lexer import LENGTH_MAX, TOKENS_MAX, scan
+from crescando.sql.lexer import LENGTH_MAX, scan
 from crescando.sql.parser import parse
-from crescando.sql.scripts import is_complete, located_statements, split_statements
+from crescando.sql.scripts import is_complete, located_statements
+from tests.sql.scripts import split_statements
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +72,7 @@ def test_message_shows_the_line_and_a_caret(store):
 def test_limits_of_the_stored_grammar():
     for text, problem in [
         (" " * (LENGTH_MAX + 1), "characters"),
-        ("SELECT " + "1," * TOKENS_MAX, "tokens"),
+        ("SELECT " + "1," * CRESCANDO.tokens_max, "tokens"),
         ("SELECT " + "(" * 33 + "1" + ")" * 33, "nested"),
         ("SELECT " + "NOT " * 33 + "a", "nested"),
     ]:

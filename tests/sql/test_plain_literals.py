@@ -16,6 +16,7 @@ from crescando.expressions.exact import compared
 from crescando.expressions.expression import Placeholder
 from crescando.expressions.parameters import Rebind, Slot, fill, literal_type
 from crescando.schema import DataType
+from crescando.sql.clock import CLOCK, Clock
 from crescando.sql.column_input import UUID, ColumnInput
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals, zones
@@ -88,7 +89,8 @@ def _assert_readers_agree(render, make, sign=""):
 @pytest.mark.parametrize("zone", ["", "Europe/Berlin", "America/St_Johns", "<+05:45>-05:45"])
 @pytest.mark.parametrize("name", ["date", "timestamp", "timestamptz"])
 def test_dates_and_timestamps(name, zone):
-    zones.within(zone, _assert_readers_agree, partial(literals.reader(Type(name)), Type(name)), _moment)
+    clock = Clock(CLOCK.get().start_s, zone, 0.0, CLOCK.get().path)
+    clock.run(_assert_readers_agree, partial(literals.reader(Type(name)), Type(name)), _moment)
 
 
 @quick_cover

@@ -6,12 +6,10 @@ storage nodes receive definitions (see `catalog.datatypes.temporal.zones`).
 
 import re
 import struct
-from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, lru_cache
 from importlib.resources import files
 from time import time_ns
-from typing import Any
 
 from crescando.catalog.datatypes.registry import DataError
 from crescando.catalog.datatypes.temporal.interval_strings import format_interval, parse_interval
@@ -26,14 +24,9 @@ from crescando.catalog.datatypes.temporal.zones import (
     unknown_zone,
     zone_of,
 )
-from crescando.sql.clock import CLOCK, Clock
+from crescando.sql.clock import CLOCK
 
 _HEADER = struct.Struct(">20x6l")
-
-
-def within[T](setting: str, function: Callable[..., T], *arguments: Any) -> T:
-    """Call a function that binds a statement or parses values, in a session's zone."""
-    return Clock(CLOCK.get().start_s, setting, 0.0, CLOCK.get().path).run(function, *arguments)
 
 
 def current() -> Zone:

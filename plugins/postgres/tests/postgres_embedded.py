@@ -11,7 +11,7 @@ from crescando.errors import CrescandoError
 from crescando.schema import DataType
 from crescando.sql.postgres.fields import oid_of
 from crescando.sql.postgres.statements import Statement
-from crescando.sql.scripts import split_statements
+from tests.sql.scripts import split_statements
 
 _COUNTED = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE")
 

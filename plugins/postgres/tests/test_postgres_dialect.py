@@ -22,10 +22,10 @@ from crescando.sql.lexer import scan
 from crescando.sql.parser import parse
 from crescando.sql.postgres.translator import PostgresTranslator
 from crescando.sql.printer import printed
-from crescando.sql.scripts import split_statements
 from crescando.sql.tree import Node, literal
 from tests.scale import full_only, scaled
 from tests.sql import differential, generator
+from tests.sql.scripts import split_statements
 
 psycopg = pytest.importorskip("psycopg")
 

@@ -11,8 +11,8 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import scan
 from crescando.sql.postgres.statements import check_syntax
 from crescando.sql.postgres.translator import PostgresTranslator
-from crescando.sql.scripts import split_statements
 from tests.scale import scaled
+from tests.sql.scripts import split_statements
 
 psycopg = pytest.importorskip("psycopg")
 

@@ -6,7 +6,7 @@ import crescando
 from crescando import errors
 from crescando.catalog.constraints import Check, ForeignKey, Identity, Index, Unique
 from crescando.query.ddl.rendering import create_table_statement
-from crescando.sql.scripts import split_statements
+from tests.sql.scripts import split_statements
 
 
 @pytest.fixture(scope="module")
