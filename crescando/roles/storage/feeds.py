@@ -6,31 +6,24 @@ them can answer. There is no state per subscription. A cut fails if its lease ha
 discarded, and the feed then resynchronizes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgspec
 import numpy as np
 
 from crescando.catalog.hidden import without_hidden_columns
-from crescando.common.lazy import lazy_import
 from crescando.compute.statement.shape import Column
 from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
 from crescando.roles.limits import StorageLimits
 from crescando.roles.protocol.feeds import FeedCut, row_layout
+from crescando.roles.storage.change_log import ChangeLog, Floors
 from crescando.routing.control import Follow
 from crescando.schema import DataType, TableSchema
 from crescando.types import ProcessId, Scope
-
-if TYPE_CHECKING:
-    from crescando.roles.storage.change_log import ChangeLog, Floors
-else:
-    lazy_import(globals(), "crescando.roles.storage.change_log", "ChangeLog")
 
 LEASES_MAX = 1 << 16
 """Limit on the leases of one table; the oldest are evicted."""
