@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from crescando.roles.protocol import codec as wire
-from crescando.roles.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.roles.protocol.authorization import ROLES
 from crescando.transport.base import Channel, Endpoint
 from crescando.transport.connection import StreamConnection
 from crescando.transport.framing import FrameKind, header
@@ -35,6 +35,7 @@ from crescando.transport.handshake import (
 from crescando.transport.link import Dial, SocketLink
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
+from tests.roles.protocol.permits import PERMITS, SENDERS
 from tests.roles.protocol.test_codec import ENCODED, MESSAGES
 
 SLOW_S = 1.0

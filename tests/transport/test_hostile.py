@@ -21,7 +21,6 @@ pytest.importorskip("cryptography")
 
 from crescando.errors import RemoteProtocolError
 from crescando.roles.protocol import codec as wire
-from crescando.roles.protocol.authorization import PERMITS
 from crescando.transport import connection as connections
 from crescando.transport.admission import ConnectionLimiter, HalfOpenLimiter
 from crescando.transport.credentials import FileCredentials
@@ -46,6 +45,7 @@ from fuzz.frames import (
     speakers,
     welcome_of,
 )
+from tests.roles.protocol.permits import PERMITS
 from tests.scale import full_only, scaled
 from tests.transport.forgery import Forger
 from tests.transport.test_peers import OTHER, ROUTER, A, Site, until

@@ -15,7 +15,7 @@ import msgspec
 
 from crescando.errors import RemoteProtocolError
 from crescando.process import Declaration
-from crescando.roles.protocol.declarations import CLIENT, DEFAULT, ROUTER, STORAGE, SUPER
+from crescando.roles.protocol.declarations import CLIENT, ROUTER, STORAGE, SUPER
 from crescando.roles.protocol.discovery import (
     NODE,
     ChangeRouters,
@@ -170,7 +170,3 @@ def permits_of(declarations: Iterable[Declaration]) -> dict[tuple[str, str], tup
 def senders_of(declarations: Iterable[Declaration]) -> dict[type, Callable[[Any], ProcessId]]:
     """Return the sender checks by message: the named sender must be the connection's peer (RB13 §5.2)."""
     return {each.kind: each.sender for each in declarations if each.sender}
-
-
-PERMITS = permits_of(DEFAULT)
-SENDERS = senders_of(DEFAULT)

@@ -160,7 +160,6 @@ def _codec_with(declare: Callable[[Payloads], Iterable[Declaration]]) -> WireCod
 
 _DEFAULT = WireCodec(DEFAULT)
 encode, decode, decoder_for = _DEFAULT.encode, _DEFAULT.decode, _DEFAULT.decoder_for
-WireMessage = reduce(or_, [each.message for each in DEFAULT])
 
 
 def encode_any(value: Any) -> bytes:

@@ -15,7 +15,6 @@ pytest.importorskip("cryptography")
 from crescando.errors import CredentialsError
 from crescando.roles.protocol import authorization as rights
 from crescando.roles.protocol import codec as wire
-from crescando.roles.protocol.authorization import PERMITS
 from crescando.roles.protocol.discovery import ChangeRouters
 from crescando.roles.protocol.messages import Retire
 from crescando.routing.base import Refusal
@@ -26,6 +25,7 @@ from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, de
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import ADMINISTRATOR, Certificate, Identity
 from crescando.types import MessageKind, ProcessId
+from tests.roles.protocol.permits import PERMITS
 from tests.routing.ecast.parties import CLIENT, CONFIG, S0, configure, of, write
 from tests.transport.forgery import Forger, Forgery, Shown
 from tests.transport.test_peers import ROUTER, A, Site, claims, until, uri

@@ -3,7 +3,7 @@
 import gc
 import random
 import tracemalloc
-from typing import Any, get_args, get_type_hints
+from typing import Any, get_type_hints
 
 import msgspec
 import numpy as np
@@ -36,7 +36,7 @@ from crescando.roles.protocol import loads as loading
 from crescando.roles.protocol import messages as direct
 from crescando.roles.protocol import migration as copying
 from crescando.roles.protocol import pins as pinned
-from crescando.roles.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.roles.protocol.authorization import ROLES
 from crescando.roles.protocol.branches import (
     BranchReply,
     EndPreparation,
@@ -45,6 +45,7 @@ from crescando.roles.protocol.branches import (
     Prepare,
     Waiting,
 )
+from crescando.roles.protocol.declarations import DEFAULT
 from crescando.roles.protocol.feeds import Changed
 from crescando.roles.protocol.requests import Explanation
 from crescando.roles.protocol.samples import SampleReply, SampleRequest
@@ -58,6 +59,7 @@ from crescando.routing.roster import Applicant, FoundingSettings, NodeRecord, Ro
 from crescando.routing.rubberband import Copy, Expand, MessageId, Suspect
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, LoadId, ProcessId
+from tests.roles.protocol.permits import PERMITS, SENDERS
 from tests.routing.ecast.parties import CLIENT, OTHER, S0, S1, U0, batch, configure, of, point, read, write
 from tests.routing.ecast.test_stability import Learner
 from tests.scale import scaled
@@ -289,7 +291,7 @@ def test_nothing_decoded_refers_to_what_arrived(message: Any) -> None:
 
 
 def test_no_kind_of_message_is_left_out() -> None:
-    kinds = {getattr(kind, "__origin__", kind) for kind in get_args(wire.WireMessage)}
+    kinds = {each.kind for each in DEFAULT}
 
     assert {type(message) for message in MESSAGES} == kinds
 
@@ -331,7 +333,7 @@ def test_what_is_no_message_part_does_not_travel(value: Any) -> None:
 
 
 def test_every_kind_of_message_is_permitted_between_some_roles() -> None:
-    kinds = {getattr(kind, "__origin__", kind) for kind in get_args(wire.WireMessage)}
+    kinds = {each.kind for each in DEFAULT}
 
     assert {kind for permitted in PERMITS.values() for kind in permitted} == kinds
     assert set(SENDERS) <= kinds
@@ -402,7 +404,7 @@ SPEAKING_OF_OTHERS = {
 def test_whatever_names_its_sender_is_compared_with_the_session() -> None:
     naming = {
         kind
-        for kind in {getattr(kind, "__origin__", kind) for kind in get_args(wire.WireMessage)}
+        for kind in {each.kind for each in DEFAULT}
         for hint in get_type_hints(kind).values()
         if any(name in str(hint) for name in ("ProcessId", "Ballot", "Submission", "Delivery", "Explanation"))
     }

@@ -15,7 +15,7 @@ pytest.importorskip("cryptography")
 
 from crescando.errors import RemoteProtocolError
 from crescando.roles.protocol import codec as wire
-from crescando.roles.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.roles.protocol.authorization import ROLES
 from crescando.roles.protocol.messages import CancelReads, Explain, ReadReplica, Retire
 from crescando.roles.storage.core import Storage
 from crescando.testing.runs import small_engine
@@ -25,6 +25,7 @@ from crescando.testing.simulation.run import run_to_rest, schedule_load
 from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated
+from tests.roles.protocol.permits import PERMITS, SENDERS
 from tests.roles.protocol.test_codec import ENCODED, MESSAGES
 from tests.scale import full_only, quick_cases, scaled
 

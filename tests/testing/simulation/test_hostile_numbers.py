@@ -30,7 +30,6 @@ from crescando.roles.protocol import loads as loading
 from crescando.roles.protocol import messages as direct
 from crescando.roles.protocol import migration as copying
 from crescando.roles.protocol import pins as pinned
-from crescando.roles.protocol.authorization import PERMITS
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message, gather, submission
 from crescando.routing.control import Join, Pin, encode_message
@@ -41,6 +40,7 @@ from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.testing.simulation.run import schedule_load
 from crescando.transport.base import Channel, Endpoint
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId
+from tests.roles.protocol.permits import PERMITS
 
 pytestmark = pytest.mark.simulation
 
