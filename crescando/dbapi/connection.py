@@ -140,7 +140,7 @@ class Connection:
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
-        return self._core.transaction is not None and not self.closed
+        return self._core.control.transaction is not None and not self.closed
 
     @property
     def autocommit(self) -> bool:
@@ -217,7 +217,7 @@ class Connection:
                 self._check()
             # The session stays in the ended transaction. Otherwise, a statement that a cancelled task has
             # left in a thread could still start, and would commit by itself.
-            if (transaction := self._core.transaction) is not None and not self.closed:
+            if (transaction := self._core.control.transaction) is not None and not self.closed:
                 with translated():
                     transaction.rollback()
         finally:

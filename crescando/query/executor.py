@@ -36,7 +36,6 @@ from crescando.sql.tree import WRITES
 from crescando.sql.writing_with import WRITING_WITH
 
 if TYPE_CHECKING:
-    from crescando.client.transactions.dispatcher import TransactionDispatcher
     from crescando.query.description import Description
     from crescando.schema import DataType
 
@@ -59,11 +58,6 @@ class Executor:
         self.queue = StatementQueue(dispatcher)
         self.control = TransactionControl(dispatcher, self.queue, on_begin)
         self.submitter = Submitter(dispatcher, self.plans, self.queue)
-
-    @property
-    def transaction(self) -> TransactionDispatcher | None:
-        """The transaction that BEGIN has opened, until COMMIT or ROLLBACK."""
-        return self.control.transaction
 
     @property
     def current_values(self) -> CurrentValues:
@@ -160,7 +154,7 @@ class Executor:
                         started = plan.answer_now(dispatcher, values)
                     if started is None:
                         statement.is_kept = True
-                        started = self.submitter.start_plan(statement, plan, values)
+                        started = self.submitter.advance(statement, plan, values)
                 except StatementError:
                     pass  # It had no effect. The next attempt quotes the user's constants.
                 return self.submitter.resubmit(statement) if started is None else started

@@ -51,7 +51,7 @@ class _Block:
     @property
     def is_open(self) -> bool:
         """Whether neither COMMIT nor ROLLBACK has been submitted."""
-        return self.core.transaction is not None
+        return self.core.control.transaction is not None
 
 
 class Blocks:
@@ -81,7 +81,7 @@ class Blocks:
     def transaction(self) -> TransactionDispatcher | None:
         """Return the caller's open transaction."""
         core = block.core if self._blocks and (block := self._find()) else self.own.core
-        return None if core is None else core.transaction
+        return None if core is None else core.control.transaction
 
     def cores(self) -> list[Executor]:
         """Return every executor that may have queued statements."""
@@ -91,14 +91,14 @@ class Blocks:
     def roll_back(self) -> None:
         """Roll back the blocks that are open, before the session closes."""
         for core in self.cores():
-            if (transaction := core.transaction) is not None and transaction.on_end is not None:
+            if (transaction := core.control.transaction) is not None and transaction.on_end is not None:
                 transaction.rollback()
 
     def transactions(self, owner: int | None = None) -> list[TransactionDispatcher]:
         """Return the open transactions of all executors, or those that belong to the thread `owner`."""
         blocks = self._blocks.copy().values()
         cores = self.cores() if owner is None else [x.core for x in blocks if x.owner.runs_in(owner)]
-        return [transaction for each in cores if (transaction := each.transaction) is not None]
+        return [transaction for each in cores if (transaction := each.control.transaction) is not None]
 
     def _find(self) -> _Block | None:
         """Return the caller's open block. The session's next statement follows those that it is ending."""
@@ -118,7 +118,7 @@ class Blocks:
     def join(self) -> TransactionDispatcher | None:
         """See `OpenBlocks.join`."""
         core = self.executors().core
-        if core is None or (transaction := core.transaction) is None:
+        if core is None or (transaction := core.control.transaction) is None:
             return None
         core.catch_up()
         return transaction

@@ -164,8 +164,10 @@ class SubmissionQueue:
             self._caller_loop = None
             if self._scheduled_at == self._n_drains or not self._batches:
                 return
-        with suppress(ClosedError):
+        try:
             self._schedule_drain()
+        except ClosedError:
+            return
 
     def throttle(self) -> None:
         """If the backlog is large, block until the loop has taken it. Must not be called in an event loop.
@@ -232,6 +234,7 @@ class SubmissionQueue:
         return batches
 
     def _call_soon(self, callback: Callable[[], None]) -> None:
-        # The thread that stops the loop fails the operations that are still queued.
-        with suppress(ClosedError):
+        try:
             self._loop.call_threadsafe(callback)
+        except ClosedError:
+            return  # The thread that stops the loop fails the operations that are still queued.

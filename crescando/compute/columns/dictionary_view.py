@@ -10,6 +10,7 @@ and was free when the earlier strings were added. The row kernels always ignore 
 """
 
 import weakref
+from operator import attrgetter
 from typing import Any, cast
 
 import numpy as np
@@ -24,6 +25,8 @@ _SLOTS_PER_LOOKUP = 32
 
 _FILTERED_SLOTS = 1 << 16
 """Slots that are copied at a time, which keeps them in the cache."""
+
+_state_of = attrgetter(*Dictionary.__slots__)
 
 
 class _EarlierSlots:
@@ -56,8 +59,8 @@ class DictionaryView(Dictionary):
     __slots__ = ("__weakref__", "_earlier", "_source")
 
     def __init__(self, source: Dictionary) -> None:
-        for name in Dictionary.__slots__:
-            setattr(self, name, getattr(source, name))
+        for name, value in zip(Dictionary.__slots__, _state_of(source), strict=True):
+            setattr(self, name, value)
         self._translations, self._views, self.descriptor = {}, (), Descriptor()
         source.descriptor.clear()
         self._source: Dictionary | None = source

@@ -80,22 +80,22 @@ def steps_of(
         return (yield Execute(plan, params))
     first = plan.capped if may_cap and plan.capped else plan
     try:
-        if may_skip_log and first.may_scan:
-            reader = dispatcher if dispatcher.reads_replica else _reader_for(dispatcher)
-            if (begun := begin_directly(first, reader, params)) is not None:
-                direct, scan = begun
-                outcomes = scan._value or (yield scan)
-                if outcomes is not None and (answer := (yield Finish(direct, outcomes))) is not None:
-                    return answer
-        return (yield Execute(first, params))
+        answer = (yield from _scan(first, dispatcher, params)) if may_skip_log and first.may_scan else None
+        return (yield Execute(first, params)) if answer is None else answer
     except LargeResultError:
         pass
     return (yield Stream(plan, params))
 
 
-def _reader_for(dispatcher: Dispatcher) -> Dispatcher:
-    """Return the session instead of its transaction, if a query can skip the log there."""
-    return dispatcher.home if dispatcher.home.reads_replica and dispatcher.may_bypass() else dispatcher
+def _scan(plan: SqlPlan, dispatcher: Dispatcher, params: Any) -> PlanSteps:
+    """Return the result of a query from the only replica, or None if it needs the log."""
+    if not dispatcher.reads_replica and dispatcher.home.reads_replica and dispatcher.may_bypass():
+        dispatcher = dispatcher.home
+    if (begun := begin_directly(plan, dispatcher, params)) is None:
+        return None
+    direct, scan = begun
+    outcomes = scan._value or (yield scan)  # A short scan has completed in the caller's thread.
+    return None if outcomes is None else (yield Finish(direct, outcomes))
 
 
 def take_all(steps: PlanSteps, take: Callable[[Any], Any]) -> Any:

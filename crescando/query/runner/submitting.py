@@ -96,24 +96,30 @@ class Submitter:
             plan = found if isinstance(found, SqlPlan) else self._plans.plan(found, catalog)
             if type(text) is Bound:
                 keep_plan(text, plan, catalog, statement.planned_for, dispatcher)
-            return self.start_plan(statement, plan, statement.params)
+            return self.advance(statement, plan, statement.params)
         except StatementError as error:
             if not may_be_stale(error):
                 raise
         return None  # Only a worker can wait for the current catalog, which decides whether the error stands.
 
-    def start_plan(self, statement: Submission, plan: SqlPlan, values: Any) -> Any:
-        """Like `start`, with a known plan."""
-        may_skip_log = statement.may_skip_log and self._home.party is not None
-        steps = steps_of(
-            plan, statement.dispatcher, values, may_skip_log=may_skip_log, may_cap=statement.may_stream
-        )
-        return self._advance(statement, plan, steps, False, None)
-
-    def _advance(
-        self, statement: Submission, plan: SqlPlan, steps: PlanSteps, has_waited: bool, outcome: Any
+    def advance(
+        self,
+        statement: Submission,
+        plan: SqlPlan,
+        values: Any,
+        steps: PlanSteps | None = None,
+        outcome: Any = None,
     ) -> Any:
-        """Pass the outcome of a step to `steps`, and take the next ones until one must be waited for."""
+        """Take the steps of a plan until one must be waited for, and return what `start` does.
+
+        After such a wait, the handle calls this again with the `steps` and the `outcome` of that one.
+        """
+        has_waited = steps is not None
+        if steps is None:
+            may_skip_log = statement.may_skip_log and self._home.party is not None
+            steps = steps_of(
+                plan, statement.dispatcher, values, may_skip_log=may_skip_log, may_cap=statement.may_stream
+            )
         while True:
             try:
                 step = steps.throw(LargeResultError()) if outcome is TOO_LARGE else steps.send(outcome)
@@ -122,7 +128,7 @@ class Submitter:
             may_continue = True
             try:
                 match step:
-                    case Execute() if has_waited:
+                    case Execute() if has_waited:  # The catalog may have changed since.
                         outcome, may_continue = self.resubmit(statement), False
                     case Execute():
                         outcome, may_continue = self._execute(statement, step), step.plan.is_capped
@@ -135,7 +141,7 @@ class Submitter:
             except LargeResultError:
                 outcome = TOO_LARGE
             if may_continue and isinstance(outcome, _Handle):
-                resume = partial(CLOCK.get().run, self._advance, statement, plan, steps, True)
+                resume = partial(CLOCK.get().run, self.advance, statement, plan, values, steps)
                 return SuspendedHandle(
                     self._home, outcome, plan.functions.bound_to(resume) if plan.functions else resume
                 )
