@@ -4,15 +4,16 @@ The client applies its clauses again, so keeping too many groups is harmless. Th
 fails, since the client reports the error, and where the order of a type is not known here.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, KEY_MIN, Mask, order_keys
 from crescando.compute.expressions.aggregate import finish_value, is_holistic
-from crescando.compute.expressions.constants import Constants
-from crescando.compute.expressions.evaluate import evaluate, matches
-from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.states import States
 from crescando.compute.expressions.unpacked import unpacked
@@ -21,6 +22,14 @@ from crescando.compute.kernels.strings import load_prefixes
 from crescando.compute.statement.shape import GroupFilter, Shape, Term
 from crescando.engine.fallible import fallible_parts
 from crescando.errors import ReadFailedError
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.constants import Constants
+    from crescando.compute.expressions.evaluate import evaluate, matches
+    from crescando.compute.expressions.frame import RowFrame
+else:
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "evaluate", "matches")
+    lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
 
 FILTERED_GROUPS_MIN = 1 << 12
 """Fewer groups are all sent, which is cheaper than applying the clauses twice."""

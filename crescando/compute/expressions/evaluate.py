@@ -27,26 +27,15 @@ from crescando.compute.columns.dictionary import Dictionary, unify_equality, uni
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import Mask, equal_to, less_than
 from crescando.compute.expressions import datetimes as dates
-from crescando.compute.expressions import (
-    decimals,
-    predicates,
-    printed,
-    repeats,
-    time_strings,
-    wide,
-    wide_scalars,
-)
+from crescando.compute.expressions import decimals, repeats, wide, wide_scalars
 from crescando.compute.expressions.arithmetic import BINARY, UNARY
 from crescando.compute.expressions.batches import in_batches
 from crescando.compute.expressions.casts import convert
 from crescando.compute.expressions.distinct import factorise
 from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import ROWS_MIN
-from crescando.compute.expressions.in_list import is_member
 from crescando.compute.expressions.intervals import Spans, canonical_intervals, compared_intervals
 from crescando.compute.expressions.row_hash import former_hash_rows, hash_rows
-from crescando.compute.expressions.slices import read_numbers
-from crescando.compute.expressions.strings import format_value, parse_string
 from crescando.compute.expressions.unpacked import Unpacked, unpacked
 from crescando.compute.expressions.values import (
     Errors,
@@ -66,10 +55,18 @@ from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
 if TYPE_CHECKING:
+    from crescando.compute.expressions import predicates, printed, time_strings
+    from crescando.compute.expressions.in_list import is_member
+    from crescando.compute.expressions.slices import read_numbers
+    from crescando.compute.expressions.strings import format_value, parse_string
     from crescando.compute.functions import json_casts
     from crescando.compute.functions.selective import on_rows
     from crescando.compute.functions.vectors import cached, completed, map_distinct, on_columns
 else:
+    lazy_import(globals(), "crescando.compute.expressions", "predicates", "printed", "time_strings")
+    lazy_import(globals(), "crescando.compute.expressions.in_list", "is_member")
+    lazy_import(globals(), "crescando.compute.expressions.slices", "read_numbers")
+    lazy_import(globals(), "crescando.compute.expressions.strings", "format_value", "parse_string")
     lazy_import(globals(), "crescando.compute.functions", "json_casts")
     lazy_import(globals(), "crescando.compute.functions.selective", "on_rows")
     lazy_import(

@@ -10,14 +10,14 @@ import operator
 from collections.abc import Callable
 from fractions import Fraction
 from functools import cmp_to_key, partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions import wide_scalars
 from crescando.compute.expressions.datetimes import DAY_US
 from crescando.compute.expressions.row_hash import former_hash_row, hash_row
-from crescando.compute.expressions.strings import format_value, parse_string
 from crescando.compute.functions import FUNCTIONS
 from crescando.compute.functions.stored import BITS as BITS
 from crescando.compute.functions.stored import checked, day_of, fits, half_away, in_calendar
@@ -26,6 +26,11 @@ from crescando.compute.functions.stored import is_nan as is_nan
 from crescando.compute.statement.functions import EAGER_COALESCE, Cause
 from crescando.compute.statement.shape import Apply
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.strings import format_value, parse_string
+else:
+    lazy_import(globals(), "crescando.compute.expressions.strings", "format_value", "parse_string")
 
 Operator = Callable[..., Any]
 

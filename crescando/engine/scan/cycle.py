@@ -13,15 +13,18 @@ scan, and runs outside a cycle; see `write.splitting`.
 Benchmark for the threshold: ``bench-engine``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.expressions.frame import RowFrame, Selection
 from crescando.compute.expressions.fused import Evaluator
-from crescando.compute.expressions.string_work import chunks
 from crescando.compute.guard import GUARD, call_with
 from crescando.compute.statement.shape import ATOMIC
 from crescando.engine.base import Cancelled
@@ -35,22 +38,29 @@ from crescando.engine.scan.match.group import ShapeGroup, coverage_of
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.pacing import BlockQueue, first_block_rows
-from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.read.families import Collectors, Families
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.task import ScanContext, ScanTask
 from crescando.engine.scan.working_memory import MemoryGuard, held_bytes
-from crescando.engine.scan.write.capture import ChangeRecorder
-from crescando.engine.scan.write.contention import Touches
 from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
 from crescando.engine.scan.write.matches import DirtyMatches
-from crescando.engine.scan.write.rehearsal import rehearse
 from crescando.engine.scan.write.replay import WriteReplay, updated_columns
 from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.scan.write.writer import RowWriter, WriteTally
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.string_work import chunks
+    from crescando.engine.scan.read.collector import Collector
+    from crescando.engine.scan.write.capture import ChangeRecorder
+    from crescando.engine.scan.write.contention import Touches
+    from crescando.engine.scan.write.rehearsal import rehearse
+else:
+    lazy_import(globals(), "crescando.compute.expressions.string_work", "chunks")
+    lazy_import(globals(), "crescando.engine.scan.write.contention", "Touches")
+    lazy_import(globals(), "crescando.engine.scan.write.rehearsal", "rehearse")
 
 TASK_COST_MIN = 1 << 18
 """The least work, in index probes of about a nanosecond, that is worth a separate scan task. Handing a task

@@ -7,13 +7,16 @@ range that contains many strings, their ranks in sort order. Several columns sha
 Benchmarks for the thresholds: ``bench-engine`` and ``bench-shared``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.sort_keys import (
     I64,
@@ -26,16 +29,22 @@ from crescando.compute.columns.sort_keys import (
 )
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.frame import RowSource
-from crescando.compute.expressions.in_list import list_keys
-from crescando.compute.expressions.strings import like_bounds
 from crescando.compute.expressions.values import Value, both_valid
 from crescando.compute.statement.shape import Parameter
 from crescando.engine.plan import ColumnPath, CompositePath
-from crescando.engine.scan.match.composite import CompositeIndex
 from crescando.engine.scan.match.index import Index, IntervalIndex, Pairs, PointIndex
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.in_list import list_keys
+    from crescando.compute.expressions.strings import like_bounds
+    from crescando.engine.scan.match.composite import CompositeIndex
+else:
+    lazy_import(globals(), "crescando.compute.expressions.in_list", "list_keys")
+    lazy_import(globals(), "crescando.compute.expressions.strings", "like_bounds")
+    lazy_import(globals(), "crescando.engine.scan.match.composite", "CompositeIndex")
 
 _ROWS_PER_KEY = 256
 """With this many rows per constant, sequential codes are searched instead of scanned (measured)."""

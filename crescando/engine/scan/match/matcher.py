@@ -13,16 +13,17 @@ from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
 from itertools import pairwise
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.evaluate import satisfied
 from crescando.compute.expressions.frame import RowFrame, RowSource, Selection
 from crescando.compute.expressions.fused import Evaluator
-from crescando.compute.expressions.strings import literal_prefixes
 from crescando.compute.expressions.values import Errors
 from crescando.compute.kernels.grouping import group_order
 from crescando.compute.statement.shape import Term
@@ -32,6 +33,11 @@ from crescando.engine.scan.match.index import CHUNK_PAIRS
 from crescando.engine.scan.match.join import Bounds, ColumnJoin
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage.table import ScanTable
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.strings import literal_prefixes
+else:
+    lazy_import(globals(), "crescando.compute.expressions.strings", "literal_prefixes")
 
 BLOCK_ROWS = 1 << 16
 """The default block size, at which a few columns stay in the L2 cache (measured)."""

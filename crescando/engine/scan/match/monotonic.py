@@ -5,26 +5,37 @@ delimit the interval. Such an expression can fail only towards the ends of its d
 if it succeeds at the least and the greatest.
 """
 
-from typing import NamedTuple
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
 from crescando.catalog.datatypes.temporal.units import DAY
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
-from crescando.compute.expressions.casts import domain_errors
-from crescando.compute.expressions.constants import Constants
-from crescando.compute.expressions.evaluate import evaluate
-from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.values import Value
 from crescando.compute.statement.functions import TRUNC_UNITS
 from crescando.compute.statement.shape import Apply, ColumnRef, Term
 from crescando.engine.plan import ComputedPath
-from crescando.engine.scan.match.computed import VARIANTS_MAX, variants
-from crescando.engine.scan.match.join import bounds_of
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.casts import domain_errors
+    from crescando.compute.expressions.constants import Constants
+    from crescando.compute.expressions.evaluate import evaluate
+    from crescando.compute.expressions.frame import RowFrame
+    from crescando.engine.scan.match import computed
+    from crescando.engine.scan.match.join import bounds_of
+else:
+    lazy_import(globals(), "crescando.compute.expressions.casts", "domain_errors")
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "evaluate")
+    lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
+    lazy_import(globals(), "crescando.engine.scan.match", "computed")
+    lazy_import(globals(), "crescando.engine.scan.match.join", "bounds_of")
 
 SETBACK_DAYS = {
     **dict.fromkeys(("cast", "extract_epoch", "extract_year", "add_micros", "truncate_timestamp"), 0),
@@ -85,9 +96,9 @@ def implied_intervals(
     """Return each operation's interval, given the `bounds` of the column's zones; None if that is unknown."""
     bounds, subsets = (
         bounds[:, bounds[0] <= bounds[1]],
-        variants(path.term, constants, np.arange(constants.n)),
+        computed.variants(path.term, constants, np.arange(constants.n)),
     )
-    if not bounds.size or len(subsets) > VARIANTS_MAX or path.comparisons[0][0] == "in":
+    if not bounds.size or len(subsets) > computed.VARIANTS_MAX or path.comparisons[0][0] == "in":
         return None
     least, greatest, kind = (
         bounds[0].min() - found.setback,

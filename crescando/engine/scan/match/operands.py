@@ -5,12 +5,15 @@
 Benchmark for the threshold: ``bench-shared``.
 """
 
+from __future__ import annotations
+
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.frame_of_reference import FrameOfReference
@@ -19,17 +22,21 @@ from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.evaluate import evaluate, matches
 from crescando.compute.expressions.frame import GatherSource, RowFrame, RowSource, Selection, gather
 from crescando.compute.expressions.fused import Evaluator
-from crescando.compute.expressions.patterns import Automata
-from crescando.compute.expressions.string_work import chunks
 from crescando.compute.expressions.values import Value, both_valid, concatenate, distinct_codes
 from crescando.compute.kernels import reducing
 from crescando.compute.kernels.base import I32, I64, U32
 from crescando.compute.kernels.comparing import Encoded
 from crescando.compute.statement.shape import Term
 from crescando.engine.scan.match.comparisons import decoded, encoded, encoded_value
-from crescando.engine.scan.match.domains import Domain
 from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.patterns import Automata
+    from crescando.compute.expressions.string_work import chunks
+    from crescando.engine.scan.match.domains import Domain
+else:
+    lazy_import(globals(), "crescando.compute.expressions.string_work", "chunks")
 
 ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
 """Up to `ADDENDS_MAX` numbers below these bounds add in any order without overflow or rounding."""

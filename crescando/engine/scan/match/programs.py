@@ -11,30 +11,28 @@ together.
 Benchmark for the thresholds: ``bench-shared``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.frame_of_reference import FrameOfReference
 from crescando.compute.columns.sort_keys import I64, Mask, key_intervals
-from crescando.compute.expressions import patterns, string_cost
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.evaluate import matches
 from crescando.compute.expressions.fused import Evaluator
-from crescando.compute.expressions.in_list import list_keys
 from crescando.compute.expressions.values import Value
-from crescando.compute.functions.vectors import interpreted
 from crescando.compute.kernels import comparing
 from crescando.compute.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.plan import ColumnPath, calls_in, comparison_of, n_nodes
-from crescando.engine.scan.match import bitmaps, operands, pattern_tests
+from crescando.engine.scan.match import bitmaps, operands
 from crescando.engine.scan.match.comparisons import intervals
-from crescando.engine.scan.match.computed import variants
-from crescando.engine.scan.match.domains import Domain, small_domain
 from crescando.engine.scan.match.join import bounds_of
 from crescando.engine.scan.match.operands import (
     BoundTerm,
@@ -44,10 +42,25 @@ from crescando.engine.scan.match.operands import (
     SharedSource,
     StoredColumn,
 )
-from crescando.engine.scan.match.pattern_tests import PatternTest
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, parameters_in
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import patterns, string_cost
+    from crescando.compute.expressions.in_list import list_keys
+    from crescando.compute.functions import vectors
+    from crescando.engine.scan.match import pattern_tests
+    from crescando.engine.scan.match.computed import variants
+    from crescando.engine.scan.match.domains import Domain, small_domain
+    from crescando.engine.scan.match.pattern_tests import PatternTest
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "patterns", "string_cost")
+    lazy_import(globals(), "crescando.compute.expressions.in_list", "list_keys")
+    lazy_import(globals(), "crescando.compute.functions", "vectors")
+    lazy_import(globals(), "crescando.engine.scan.match", "pattern_tests")
+    lazy_import(globals(), "crescando.engine.scan.match.computed", "variants")
+    lazy_import(globals(), "crescando.engine.scan.match.domains", "small_domain")
 
 STRING_BYTES_MAX = 256
 """Functions of a column with a longer string are evaluated block by block, which can be cancelled sooner."""
@@ -192,7 +205,7 @@ class ProgramCompiler:
     def _n_calls(self, term: Term) -> int:
         """Count the calls of Python functions that a predicate may need per value, for all operations."""
         like = self._like(term)
-        calls = filter(interpreted, calls_in((like.subject if like else term,)))
+        calls = filter(vectors.interpreted, calls_in((like.subject if like else term,)))
         return sum(len(self._variants(x)) for x in calls if columns_of(x)) + (like.n_calls if like else 0)
 
     def _is_bounded(self, term: Term, bytes_max: int = STRING_BYTES_MAX) -> bool:
@@ -525,7 +538,7 @@ def row_cost(term: Term, table: ScanTable, n_rows: int) -> float:
     if term.op not in ("=", "<>", "in", "is_null") and any(each.type.is_textual for each in term.args):
         # A function of strings is computed once per distinct string.
         n_strings = max((len(table.dictionaries.get(each, ())) for each in columns_of(term)), default=0)
-        cost += 3 * NODE_COST + (CACHED_COST if interpreted(term) else STRING_COST) * min(
+        cost += 3 * NODE_COST + (CACHED_COST if vectors.interpreted(term) else STRING_COST) * min(
             n_strings / max(n_rows, 1), 1.0
         )
     return cost + 10 * NODE_COST * (term.op == "in")

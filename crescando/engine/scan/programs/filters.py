@@ -5,15 +5,14 @@ Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.columns.system_columns import descriptor_indexes
-from crescando.compute.expressions.evaluate import satisfied
-from crescando.compute.expressions.frame import RowFrame
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.compute.kernels.program_columns import estimate
@@ -32,6 +31,13 @@ from crescando.engine.scan.programs.intervals import (
 from crescando.engine.scan.programs.teams import variants_of
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.evaluate import satisfied
+    from crescando.compute.expressions.frame import RowFrame
+else:
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "satisfied")
+    lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
 
 IMPLIED_ROWS_MIN = 1 << 18
 """Deriving an interval from a function of a column costs about as much as scanning this many rows."""

@@ -6,12 +6,15 @@ be scanned first, and then looked up among the groups of that scan.
 Benchmarks for the thresholds: ``bench-tenants`` and ``bench-joins``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.kernels import program_format as ops
@@ -19,15 +22,20 @@ from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.compute.kernels.program_groups import distribute
 from crescando.compute.statement.relations import RelationJoin
 from crescando.compute.statement.shape import Term
-from crescando.engine.scan.joins.entries import HashedEntries
 from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
-from crescando.engine.scan.programs.keys import Probes, probes_of, translation
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import HeldRows, Operand, Part, StoredTable, array_slots
 from crescando.engine.scan.programs.scans import ProgramScan, Steps
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.joins.entries import HashedEntries
+    from crescando.engine.scan.programs.keys import Probes, probes_of, translation
+else:
+    lazy_import(globals(), "crescando.engine.scan.joins.entries", "HashedEntries")
+    lazy_import(globals(), "crescando.engine.scan.programs.keys", "probes_of", "translation")
 
 KEPT_SHARE = 4
 """Kept indexes can have the memory of an execution divided by this."""

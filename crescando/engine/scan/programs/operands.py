@@ -5,12 +5,15 @@ Instructions are used only where they cannot fail on any row within the guarded 
 Benchmark for the threshold: ``bench-shared``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial, reduce
 from math import gcd
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.scaled import UNITS_MAX
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
@@ -23,21 +26,28 @@ from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
 from crescando.engine.plan import n_nodes
-from crescando.engine.scan.programs import arithmetic, floats, teams
+from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.calls import EvaluatorCall, single_units
 from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
 from crescando.engine.scan.programs.filters import flattened
-from crescando.engine.scan.programs.grains import Grains
 from crescando.engine.scan.programs.intervals import Strings, are_comparable, interval_of, listed_keys
-from crescando.engine.scan.programs.lookups import Digit, MemoLookup, can_be_memoized
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.teams import Truth
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs import arithmetic, floats, lookups
+    from crescando.engine.scan.programs.calls import EvaluatorCall, single_units
+    from crescando.engine.scan.programs.grains import Grains
+    from crescando.engine.scan.programs.lookups import Digit, MemoLookup
+else:
+    lazy_import(globals(), "crescando.engine.scan.programs", "arithmetic", "floats", "lookups")
+    lazy_import(globals(), "crescando.engine.scan.programs.calls", "EvaluatorCall", "single_units")
+    lazy_import(globals(), "crescando.engine.scan.programs.grains", "Grains")
 
 NODES_MAX = 100
 """Larger expressions are left to the evaluator, since their translation can take quadratic time."""
@@ -591,10 +601,10 @@ class OperandEmitter:
             found, digits = None, None if term in self.facts.failing else self._digits(term)
             documents = self._documents(digits.values()) if digits else None
             is_skipped = documents in self.facts.skipped and term not in self.facts.dense
-            if digits and can_be_memoized(list(digits.values())) and not is_skipped:
+            if digits and lookups.can_be_memoized(list(digits.values())) and not is_skipped:
                 on_digits = _substituted(term, {x: ColumnRef(n, x.type) for n, x in enumerate(digits)})
                 scale = self.facts.scales.get(term, term.type.scale) if as_units else None
-                lookup = MemoLookup(
+                lookup = lookups.MemoLookup(
                     term,
                     on_digits,
                     list(digits.values()),
@@ -622,12 +632,12 @@ class OperandEmitter:
     def _digits(self, term: Term) -> dict[Term, Digit] | None:
         """Return the inputs of a memo. A constant has a single entry, which its first digit selects."""
         digits, pending, grains = (
-            dict[Term, Digit](),
+            dict[Term, lookups.Digit](),
             [(term, 1)],
             Grains(self._column_bounds, self._constant),
         )
         if not columns_of(term):
-            return {ColumnRef(0, DataType.BOOL): Digit(Operand(FALSE, TRUE, DataType.BOOL, 0, 0))}
+            return {ColumnRef(0, DataType.BOOL): lookups.Digit(Operand(FALSE, TRUE, DataType.BOOL, 0, 0))}
         while pending:
             node, grain = pending.pop()
             if isinstance(node, ColumnRef):
@@ -637,10 +647,12 @@ class OperandEmitter:
                 operand = self.bounded(node, operand)
                 if operand.magnitude + 2 * grain >= _GRAINED_MAX:
                     return None
-                digits[node] = Digit(operand, gcd(grain, digits[node].grain) if node in digits else grain)
+                digits[node] = lookups.Digit(
+                    operand, gcd(grain, digits[node].grain) if node in digits else grain
+                )
             elif isinstance(node, Apply) and columns_of(node):
                 if node is not term and (test := self._boolean(self._test(node, is_plain=True))):
-                    digits[node] = Digit(test)
+                    digits[node] = lookups.Digit(test)
                 else:
                     pending += grains.arguments(node, grain)
         return digits

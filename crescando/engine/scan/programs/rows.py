@@ -3,14 +3,17 @@
 Benchmarks for the thresholds: ``bench-dashboards`` and ``bench-shared``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.expressions.distinct import stable_order
 from crescando.compute.expressions.string_order import is_coded, leading_strings
-from crescando.compute.expressions.ties import COSTLY_KEYS
 from crescando.compute.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.relations import FirstRows, split_id
@@ -20,14 +23,23 @@ from crescando.engine import paging
 from crescando.engine.scan.programs.assembler import PLACES, TRUE, Linear, constant
 from crescando.engine.scan.programs.binding import Binding, Slots, check_errors
 from crescando.engine.scan.programs.facts import OutdatedError, ProgramDeclinedError, UnsupportedError
-from crescando.engine.scan.programs.late_strings import LateStrings, PendingRows, late_outputs
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import Form, Operand, StoredTable
 from crescando.engine.scan.programs.scans import ProgramScan
-from crescando.engine.scan.programs.sort_bounds import SortBound, SortColumn
 from crescando.engine.scan.programs.totals import GroupKeys, order_key
 from crescando.engine.validate import columns_of
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import ties
+    from crescando.engine.scan.programs.late_strings import LateStrings, PendingRows, late_outputs
+    from crescando.engine.scan.programs.sort_bounds import SortBound, SortColumn
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "ties")
+    lazy_import(
+        globals(), "crescando.engine.scan.programs.late_strings", "LateStrings", "PendingRows", "late_outputs"
+    )
+    lazy_import(globals(), "crescando.engine.scan.programs.sort_bounds", "SortBound", "SortColumn")
 
 ROWS_MAX = 1 << 16
 """From this many rows on, those beyond a limit are dropped during the scan. If that is not enough, a read of
@@ -306,7 +318,7 @@ def _is_string(term: Term) -> bool:
 
 
 def _costly_key(term: Term) -> Apply | None:
-    if isinstance(term, Apply) and term.op in COSTLY_KEYS and not columns_of(term.args[1]):
+    if isinstance(term, Apply) and term.op in ties.COSTLY_KEYS and not columns_of(term.args[1]):
         return term
     return None
 

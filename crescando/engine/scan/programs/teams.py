@@ -9,14 +9,14 @@ Benchmark for the thresholds: ``bench-joins``.
 
 from collections.abc import Hashable, Iterable, Sequence
 from functools import partial, reduce
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.expressions.constants import Constants
-from crescando.compute.expressions.patterns import STRING_BYTES_MAX
 from crescando.compute.expressions.values import Value
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.relations import Grouped
@@ -28,6 +28,11 @@ from crescando.engine.scan.programs.intervals import Strings, interval_of, liste
 from crescando.engine.scan.programs.parts import Operand, array_slots
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.validate import terms_of
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import patterns
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "patterns")
 
 MEMBERS_MIN, LONG_MEMBERS_MIN, MEMBERS_MAX = 4, 2, 64
 """Fewer reads, or fewer long ones, are faster one by one. A set has no more bits."""
@@ -226,7 +231,7 @@ def _matching(binding: Binding, term: Term, columns: dict[int, Value]) -> tuple[
             None if test is None or test.n_calls else test.automata(0, len(own))
         )
     automata, dictionary = binding.products[term, Constants], strings.get_dictionary()
-    if automata is None or not 0 < dictionary.longest <= STRING_BYTES_MAX:
+    if automata is None or not 0 < dictionary.longest <= patterns.STRING_BYTES_MAX:
         return None
     finals, trues = automata.run(dictionary, strings.data), np.zeros(len(strings.data), np.int64)
     for number, (_, members) in enumerate(own):

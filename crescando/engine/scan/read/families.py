@@ -8,9 +8,11 @@ Benchmark for the thresholds: ``bench-shared``.
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.expressions.frame import RowSource
@@ -26,9 +28,13 @@ from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read import collector
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.storage.scattered import ScatteredRows
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.engine.storage.scattered import ScatteredRows
+else:
+    lazy_import(globals(), "crescando.engine.storage.scattered", "ScatteredRows")
 
 BUFFERED_PAIRS_MAX = 1 << 18
 """Up to this many pairs are buffered across the blocks of a segment, which saves calls per family."""

@@ -8,7 +8,10 @@ Invariants:
 - Counts are kept per key range, so that any replica can report any of its ranges.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -24,12 +27,14 @@ from crescando.engine.atomic_writes import checked_columns
 from crescando.engine.returning import ReturnedRows
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.row_errors import RowFailures
-from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.inserts import InsertRows
 from crescando.engine.scan.write.write_set import RowImages
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.write_results import Rejection, Remark, Written
 from crescando.types import KeyRange
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.write.capture import ChangeRecorder
 
 
 class WriteTally:

@@ -15,8 +15,11 @@ Settings such as the time zone reach storage as constants or operators, so the k
 Benchmark for the thresholds: ``bench-refresh``.
 """
 
+from __future__ import annotations
+
 from collections.abc import Hashable, Mapping, Sequence
 from hashlib import sha256
+from typing import TYPE_CHECKING
 
 import msgspec
 import numpy as np
@@ -30,11 +33,13 @@ from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Param
 from crescando.engine.join_plan import columns_in, terms_below
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.filters import RangeTest, TableFilter
-from crescando.engine.scan.programs.lookups import MemoLookup
 from crescando.engine.scan.programs.reuse.changes import Basis, Bounds, JoinLink, MovingBound, SourceTable
 from crescando.engine.scan.programs.routes import stored_column
 from crescando.engine.scan.programs.scans import Code
 from crescando.engine.scan.programs.states import TableState, TableStates
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.programs.lookups import MemoLookup
 
 STEP_ZONES = 2
 """The bounds of a period are rounded to a step that spans about this many zones."""
