@@ -272,7 +272,7 @@ class Load:
         outcome = yield from commit()
         ticket = self.ticket
         if outcome.is_repeat and ticket.fingerprint is not None:
-            writes = self._dispatcher.backend.job_writes(ticket.table_id, ticket.job, ticket.epoch)
+            writes = self._dispatcher.backend.loads.job_writes(ticket.table_id, ticket.job, ticket.epoch)
             yield writes
             check_repeat(ticket, receipts, writes.result(), may_differ)
             if not ticket.is_committed:  # Otherwise, `begin_load` has reported it.
@@ -300,7 +300,7 @@ class Load:
             if self._is_ended or self.ticket.is_committed:
                 return
             if self._aborting is None:
-                self._aborting = self._dispatcher.backend.abort_load(self.ticket.load)
+                self._aborting = self._dispatcher.backend.loads.abort(self.ticket.load)
             future = self._aborting
         yield future
         error = future.exception()
@@ -326,7 +326,7 @@ class Load:
         """Like `renew`, but return a handle."""
         self._dispatcher.check_entry()
         # A committed load has no lease.
-        future = None if self.ticket.is_committed else self._dispatcher.backend.renew_load(self.ticket.load)
+        future = None if self.ticket.is_committed else self._dispatcher.backend.loads.renew(self.ticket.load)
 
         def steps() -> Steps[None]:
             if future is not None:
@@ -446,7 +446,7 @@ class Load:
         patience = None
         while True:
             # The result is ignored: the commit reports a load that has ended.
-            dispatcher.backend.renew_load(self.ticket.load)
+            dispatcher.backend.loads.renew(self.ticket.load)
             tables = yield from lock_steps(dispatcher, self._plan.locked_tables)
             try:
                 outcome = yield from self._locked_steps(commit, receipts, tables, preparation)
@@ -535,7 +535,7 @@ class Load:
     def _keep_alive(self) -> None:
         ticket, dispatcher = self.ticket, self._dispatcher
         if dispatcher.renewals.is_due(ticket.load, ticket.lease_s):
-            dispatcher.backend.renew_load(ticket.load)
+            dispatcher.backend.loads.renew(ticket.load)
 
     def _stage(self, partition: int, rows: Rows) -> Steps[PartReceipt]:
         """Stage rows of the driver's own, unless an earlier attempt to commit has: it closed the load."""
@@ -636,7 +636,7 @@ class Load:
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
             if not commit.locked_version and _needs_lock(error) and not self._plan.needs_lock:
-                yield (lookup := self._dispatcher.backend.refresh_catalog())
+                yield (lookup := self._dispatcher.backend.catalog.refresh())
                 for table in lookup.result().values():
                     if table.id == self.ticket.table_id and table.locked_by:
                         yield from await_change(self._dispatcher, table)
@@ -656,7 +656,7 @@ class Load:
                 self._dispatcher.check_usable()
                 if kind != "publish":
                     # Closes staging ahead of the step, whose result also reports a failure to close.
-                    self._dispatcher.backend.close_load(ticket.load, tuple(each[:2] for each in winners))
+                    self._dispatcher.backend.loads.close(ticket.load, tuple(each[:2] for each in winners))
                 end = LoadEnd(
                     kind,
                     ticket.load,

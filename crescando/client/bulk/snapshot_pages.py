@@ -80,7 +80,7 @@ class SnapshotPages:
         self._is_ended = self._has_read_ahead = self._is_handing_over = self._is_fetching = False
         self._n_bytes, self._asked_s = 0, time.monotonic()
         self._watch()
-        dispatcher.backend.before_handover(self._on_handover)
+        dispatcher.backend.snapshots.before_handover(self._on_handover)
 
     def __del__(self) -> None:
         self._snapshot.release()
