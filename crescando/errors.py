@@ -8,12 +8,18 @@ All exceptions can be pickled.
 """
 
 import re
-from difflib import get_close_matches
 from enum import Enum
 from functools import cached_property
 from string import Formatter
-from typing import Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from unicodedata import combining, east_asian_width
+
+from crescando.common.lazy import lazy_import
+
+if TYPE_CHECKING:
+    from difflib import get_close_matches
+else:
+    lazy_import(globals(), "difflib", "get_close_matches")
 
 Applied = Literal["yes", "no", "partial", "unknown"]
 

@@ -7,7 +7,7 @@ After a schema error, most refresh the catalog and retry once; ``_nowait`` reads
 from asyncio import _get_running_loop
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import Any, Literal, get_args
 

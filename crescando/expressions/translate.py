@@ -6,9 +6,10 @@ rejected with its position. SQL's ``/`` truncates for two integers, unlike Pytho
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.catalog import sequences
+from crescando.common.lazy import lazy_import
 from crescando.compute.functions import NAMES, plugins
 from crescando.compute.statement.functions import OPERATORS
 from crescando.errors import PredicateError, nearest_name
@@ -29,10 +30,14 @@ from crescando.expressions.expression import (
     extract_operator,
     trunc_operator,
 )
-from crescando.expressions.interval import interval, parse_interval
 from crescando.schema import DataType
 from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.tree import BINARY, COMPARISONS, WRITES, Node, Parsed
+
+if TYPE_CHECKING:
+    from crescando.expressions.interval import interval, parse_interval
+else:
+    lazy_import(globals(), "crescando.expressions.interval", "interval", "parse_interval")
 
 _CLAUSE_NAMES = {
     "catalog": "a schema name",

@@ -17,7 +17,6 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.params import copied
 from crescando.client.execution.sql_types import Fetches
 from crescando.client.futures.waiting import checked_timeout
-from crescando.client.transactions.mode import Mode
 from crescando.common.threads import cannot_wait
 from crescando.errors import StatementError
 from crescando.expressions.binder.template import Params
@@ -36,6 +35,7 @@ from crescando.sql.tree import WRITES
 from crescando.sql.writing_with import WRITING_WITH
 
 if TYPE_CHECKING:
+    from crescando.client.transactions.mode import Mode
     from crescando.query.description import Description
     from crescando.schema import DataType
 

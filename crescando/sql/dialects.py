@@ -1,8 +1,10 @@
 """What the grammars of SQL, of stored queries and of expression strings disagree on."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from copy import replace
 from enum import IntEnum
+
+from msgspec import Struct
 
 from crescando.errors import PostgresError, SqlError, StatementError
 from crescando.sql.lexicon import POSTGRES_LEXICON, STORE_LEXICON, Lexicon
@@ -28,8 +30,7 @@ class Level(IntEnum):
     ATOM = 14
 
 
-@dataclass(frozen=True, slots=True)
-class Dialect:
+class Dialect(Struct, frozen=True):
     """A grammar.
 
     Attributes

@@ -7,10 +7,11 @@ parameters, and reads long lists of constants as single tokens.
 import re
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
 from decimal import Decimal
 from itertools import count
 from typing import Any
+
+from msgspec import Struct
 
 from crescando.catalog.datatypes.registry import DataError
 from crescando.errors import PredicateError, SqlError, StatementError
@@ -43,8 +44,7 @@ _STRING_PART = re.compile(rf"--[^\r\n]*+|({STRING})")
 _UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 
 
-@dataclass(frozen=True, slots=True)
-class ParameterMarker:
+class ParameterMarker(Struct, frozen=True):
     """A parameter, by its position from 0 or its name."""
 
     key: int | str

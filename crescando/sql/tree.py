@@ -6,9 +6,10 @@ and ``expressions`` a list. Nodes are built without parents, so a builder may us
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, NamedTuple
+
+from msgspec import Struct
 
 from crescando.errors import NotSupportedError, SqlError
 from crescando.locking.modes import LockStrength as LockStrength
@@ -372,8 +373,7 @@ class _TreeOwner:
                     nodes += value
 
 
-@dataclass(slots=True)
-class Parsed:
+class Parsed(Struct):
     """A parsed statement or expression string."""
 
     text: str

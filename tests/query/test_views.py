@@ -13,7 +13,7 @@ from crescando.query.bind.expansion import NESTING_MAX
 from crescando.query.cut.plan import CutPlan
 from crescando.query.ddl.rendering import create_view_statement
 from crescando.query.execute.analytic import database
-from crescando.query.execute.joins.query import UnshareableError
+from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.schema import DataType
 from tests.scale import scaled
 from tests.sql import joins

@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
 from typing import Any, NamedTuple
+
+from msgspec import Struct
 
 from crescando.errors import PostgresError, SpecError
 
@@ -48,8 +49,7 @@ class PostgresType(NamedTuple):
     aliases: str = ""
 
 
-@dataclass(frozen=True)
-class Descriptor:
+class Descriptor(Struct, frozen=True):
     """A column type. The engine compares, sorts and hashes its values in their stored form.
 
     Attributes
@@ -94,7 +94,6 @@ class Descriptor:
     dtype: str
     sample: Any
     postgres: list[PostgresType]
-    _: KW_ONLY
     arrow: Callable[[Any], Any]
     duckdb: str
     spark: str
@@ -238,6 +237,8 @@ POSTGRES: dict[str, PostgresType] = {}
 STORED_AS: dict[str, DataType] = {}
 """By the name of a `PostgresType`. Of several types that have it, the last applies."""
 
+_WORD = re.compile(r"\w+")
+
 _DECIMALS: dict[tuple[int, int], DataType] = {}
 
 
@@ -248,7 +249,7 @@ def register(*descriptors: Descriptor) -> None:
         kind = members.setdefault(each.name, object.__new__(DataType))
         if kind in TYPES:
             raise ValueError(f"type {each.name!r} already exists; choose another name")
-        words = re.findall(r"\w+", each.name.replace("[]", " array"))
+        words = _WORD.findall(each.name.replace("[]", " array"))
         kind._name_, kind._value_ = "_".join(words).upper(), each.name
         kind.descriptor = TYPES[kind] = each
         if each.from_python and not isinstance(each.sample, str | list | Decimal):

@@ -1,7 +1,6 @@
 """`Answer`, the result that every read returns, and its conversion to Python, NumPy and data frames."""
 
 from collections.abc import Callable, Iterator, Sequence
-from html import escape
 from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
@@ -24,8 +23,11 @@ from crescando.schema import DataType
 from crescando.types import Position
 
 if TYPE_CHECKING:
+    from html import escape
+
     from crescando.client.data.pandas import converted_values, frame
 else:
+    lazy_import(globals(), "html", "escape")
     lazy_import(globals(), "crescando.client.data.pandas", "converted_values", "frame")
 
 CHECKED_ROWS = 1 << 16

@@ -1,9 +1,9 @@
 """Requests that consist of several writes, which take effect at one log position."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Protocol
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.client.execution.merge import Finish
@@ -26,8 +26,7 @@ class Rebindable(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class BatchSource:
+class BatchSource(Struct, frozen=True):
     """The `Rebindable` of combined writes, whose inputs are a list."""
 
     sources: Sequence[Rebindable]

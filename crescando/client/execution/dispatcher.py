@@ -19,12 +19,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.client.execution.backend import Backend, OperationFuture
@@ -142,8 +142,7 @@ class WriteOrder(Protocol):
         """Stop waiting between attempts."""
 
 
-@dataclass(slots=True)
-class ViewPlanner:
+class ViewPlanner(Struct):
     """The functions of the SQL planner that a change of a table needs for the views on it."""
 
     following_views: Callable[[Catalog, TableSchema, TableSchema], list[TableSchema]]
@@ -220,8 +219,7 @@ class PrivateTables(Protocol):
         """Return whether a table is known to have no rows."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Rebound:
+class _Rebound(Struct, frozen=True):
     """The `Rebindable` of a resent operation, which may meet a further schema change."""
 
     origin: Rebindable

@@ -1,10 +1,10 @@
 """Finds the tables whose reads keep going to all partitions, although they name one value of some column."""
 
 from collections import Counter, defaultdict
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
+from msgspec import Struct, field
 
 from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
@@ -67,8 +67,7 @@ def placement_fix(table: TableSchema, column: str | None) -> str:
     return f"ALTER TABLE {name} SET ({setting})"
 
 
-@dataclass(slots=True)
-class _Window:
+class _Window(Struct):
     n_reads: int = 0
     """Negative during a pause."""
     counts: Counter[int] = field(default_factory=Counter)

@@ -6,8 +6,8 @@ share a program with those that may reuse.
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.client.execution.direct import DirectScan
@@ -24,8 +24,7 @@ _shapes: dict[int, tuple[Shape, Shape]] = {}
 """Later caches find a shape by its identity. Holding the original prevents its id from being reused."""
 
 
-@dataclass(slots=True)
-class ReuseSetting:
+class ReuseSetting(Struct):
     """The value of ``crescando.reuse``, which the dispatchers of a session share."""
 
     is_on: bool = True

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
+
+from msgspec import Struct
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.current_values import CurrentValues
@@ -50,8 +51,7 @@ class SqlHandle(Protocol):
     def __await__(self) -> Generator[Any, None, SqlResult]: ...
 
 
-@dataclass(slots=True, eq=False)
-class Fetches:
+class Fetches(Struct, eq=False):
     """A cursor that locks its rows as they are fetched; see `SqlRunner.fetch`.
 
     Attributes

@@ -12,10 +12,10 @@ Invariants:
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from crescando.client.futures.promise import Promise, fail
@@ -78,8 +78,7 @@ Responder = Callable[[Question, Reply], None]
 """Runs in the store's thread, so its work must be bounded. Steps that answer later use `Reply.after`."""
 
 
-@dataclass(slots=True, eq=False)
-class _Open:
+class _Open(Struct, eq=False):
     item: Ask | ListWaits
     result: Any
     has_timeout: bool

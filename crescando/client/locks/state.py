@@ -2,13 +2,12 @@
 
 import threading
 from collections.abc import Callable, Collection, Container, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, cast
 from weakref import WeakSet
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
@@ -109,8 +108,7 @@ class LockedRow(Struct, frozen=True):
     """The position at which `found` was read."""
 
 
-@dataclass(slots=True, eq=False)
-class Waiter:
+class Waiter(Struct, eq=False):
     """The `context` of a request.
 
     Attributes

@@ -20,22 +20,29 @@ Invariants:
   deadlock, and successive turns become long enough for any attempt.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from itertools import count
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from crescando.catalog.constraints import ForeignKey
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps, result_steps
-from crescando.client.locks.locker import Locker
 from crescando.client.locks.requester import LockSettings
 from crescando.client.locks.table import TABLES_MAX, LockTable
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.errors import ClosedError, ConflictError, LockNotAvailableError
 from crescando.locking.modes import LockStrength
 from crescando.locking.queues import NEW_OBJECTS, Name, NameWait
 from crescando.schema import TableSchema
+
+if TYPE_CHECKING:
+    from crescando.client.locks.locker import Locker
+else:
+    lazy_import(globals(), "crescando.client.locks.locker", "Locker")
 
 TURN_S = 1.0
 """The shortest time after which a turn ends, if its retry has not."""

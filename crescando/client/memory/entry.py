@@ -6,15 +6,15 @@ only memory that has been written, so the claim also counts as `unfilled_bytes` 
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from math import inf
+
+from msgspec import Struct
 
 SMALL_BYTES = 8 << 20
 """Up to this size, a query bypasses the queue and may use half of the margin."""
 
 
-@dataclass(slots=True)
-class Entry:
+class Entry(Struct):
     """The state of one query's reservation. Times are those of the pool's clock."""
 
     n_bytes: int = 0

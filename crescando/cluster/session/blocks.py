@@ -22,18 +22,21 @@ from threading import get_ident
 from typing import TYPE_CHECKING
 
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.subsessions import BlockHome
 from crescando.client.futures.promise import Promise
 from crescando.client.transactions.atomic.order import SessionOrder
 from crescando.cluster.session.callers import Ownership, inherited_keys
 from crescando.cluster.session.executors import Executors
+from crescando.common.lazy import lazy_import
 from crescando.errors import ClosedError, StatementError
 
 if TYPE_CHECKING:
+    from crescando.client.execution.subsessions import BlockHome
     from crescando.client.transactions.dispatcher import TransactionDispatcher
     from crescando.client.transactions.mode import Mode
     from crescando.locking.queues import Wait
     from crescando.query.executor import Executor
+else:
+    lazy_import(globals(), "crescando.client.execution.subsessions", "BlockHome")
 
 logger = logging.getLogger(__name__)
 

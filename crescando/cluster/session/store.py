@@ -24,7 +24,6 @@ import msgspec
 from crescando.catalog.constraints import Constraint, ForeignKey
 from crescando.catalog.names import resolve_name
 from crescando.client.data.answer import Answer
-from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import (
     Catalog,
@@ -36,21 +35,14 @@ from crescando.client.execution.dispatcher import (
 )
 from crescando.client.execution.handles import DEADLOCK_CHECK_S, ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.placement_advice import Advice
-from crescando.client.execution.subsessions import (
-    ReadOnlyDispatcher,
-    ReadOnlyRootDispatcher,
-    SubsessionDispatcher,
-    refuse_change,
-)
 from crescando.client.futures.procedures import cleanups, run_procedure
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, block_all, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.transactions.atomic.order import SessionOrder
-from crescando.client.transactions.mode import Mode
-from crescando.client.transactions.retry import retrying, retrying_async
 from crescando.cluster.session.blocks import Blocks
 from crescando.common.clock import time
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import flush_logs
 from crescando.common.signals import ends_work, refuse_blocking, refuse_reentry, start_apart
 from crescando.common.threads import Future, Mutex, cannot_wait, new_mutex
@@ -72,16 +64,24 @@ if TYPE_CHECKING:
         LoadTicket,
         LoadWriteName,
     )
+    from crescando.client.execution import subsessions
+    from crescando.client.execution.answer_stream import AnswerStream
     from crescando.client.execution.sql_types import SqlHandle, SqlResult, SqlRunner
     from crescando.client.locks.statements.advisory import AdvisoryLocks
     from crescando.client.table import Table
     from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.mode import Mode
+    from crescando.client.transactions.retry import retrying, retrying_async
     from crescando.client.write_batch import WriteBatch
     from crescando.cluster.session.executors import Executors
     from crescando.cluster.session.interactive import SerializableTransaction
     from crescando.cluster.session.pinned_snapshot import Pinned
     from crescando.expressions.binder.arguments import Columns, Where
     from crescando.query.description import Description
+else:
+    lazy_import(globals(), "crescando.client.execution", "subsessions")
+    lazy_import(globals(), "crescando.client.transactions.mode", "Mode")
+    lazy_import(globals(), "crescando.client.transactions.retry", "retrying", "retrying_async")
 
 
 CLOSE_TIMEOUT_S = 10.0
@@ -153,7 +153,9 @@ class Session:
         read_only: bool = False,
     ) -> None:
         backend.timeout_s = backend.session_timeout(checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
-        dispatcher = (ReadOnlyRootDispatcher if read_only else Dispatcher)(backend, backend.timeout_s)
+        dispatcher = (subsessions.ReadOnlyRootDispatcher if read_only else Dispatcher)(
+            backend, backend.timeout_s
+        )
         dispatcher.lock = new_mutex()
         dispatcher.view_planner = ViewPlanner(following_views, _is_readable)
         dispatcher.lock_use = LockUse()
@@ -219,7 +221,11 @@ class Session:
         [(0,)]
         """
         refuse_reentry()
-        kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
+        kind = (
+            subsessions.ReadOnlyDispatcher
+            if read_only or self._dispatcher.is_read_only
+            else subsessions.SubsessionDispatcher
+        )
         dispatcher = kind(
             self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s), execution
         )
@@ -1051,7 +1057,7 @@ class Session:
 
     def _schema_of(self, ticket: LoadTicket) -> TableSchema:
         if self._dispatcher.is_read_only:
-            refuse_change()
+            subsessions.refuse_change()
         schema = self.table(ticket.table).schema
         if schema.id != ticket.table_id or (ticket.schema is None and schema.version != ticket.version):
             # The cached catalog may be older than the load.

@@ -7,7 +7,7 @@ be in the equivalent statement: output columns, then SET, then WHERE.
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import numpy as np

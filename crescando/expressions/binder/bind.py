@@ -40,6 +40,7 @@ from crescando.compute.statement.functions import (
 )
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
+from crescando.expressions.binder import sql_calls
 from crescando.expressions.binder.bounds import folded, is_constant
 from crescando.expressions.binder.spelled import all_spellings, only_spelling, returns_form
 from crescando.expressions.binder.sql_operands import Converted, Lowered, TypedOperand, is_untyped_list
@@ -99,11 +100,11 @@ from crescando.sql.constant import (
 
 if TYPE_CHECKING:
     from crescando.expressions import interval
-    from crescando.expressions.binder import intervals, sql_calls, wide
+    from crescando.expressions.binder import intervals, wide
     from crescando.expressions.values import fitting, spellings
 else:
     lazy_import(globals(), "crescando.expressions", "interval")
-    lazy_import(globals(), "crescando.expressions.binder", "intervals", "sql_calls", "wide")
+    lazy_import(globals(), "crescando.expressions.binder", "intervals", "wide")
     lazy_import(globals(), "crescando.expressions.values", "fitting", "spellings")
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}

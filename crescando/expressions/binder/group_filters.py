@@ -1,7 +1,8 @@
 """Binds the clauses of a grouped query that a storage process can apply to whole groups."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from crescando.compute.functions.plugins import has_call
 from crescando.compute.statement.shape import Aggregate, GroupFilter, Term
@@ -17,8 +18,7 @@ NODES_MAX = 1_000
 """Larger clauses are left to the client, so that they cannot make a valid shape too large."""
 
 
-@dataclass(frozen=True, slots=True)
-class WantedGroups:
+class WantedGroups(Struct, frozen=True):
     """A `GroupFilter` before binding. Its columns are named by their index among the keys and aggregates."""
 
     having: Expr | None = None

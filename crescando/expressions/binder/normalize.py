@@ -9,7 +9,7 @@ in the same order as those that extract them. An `Uncacheable` statement is boun
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from dataclasses import replace
+from copy import replace
 from types import NoneType
 from typing import TYPE_CHECKING, Any
 

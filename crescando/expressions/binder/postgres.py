@@ -6,7 +6,7 @@ replaces the column.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, NamedTuple

@@ -7,16 +7,21 @@ which spares most programs the import of that binder.
 
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.expressions.binder.sql_operands import Lowered, TypedOperand
 from crescando.expressions.expression import Call, Expr, call, sql_parts
-from crescando.expressions.interval import parts_of
 from crescando.expressions.parameters import Rebind, Slot
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.constant import Numeral
+
+if TYPE_CHECKING:
+    from crescando.expressions import interval
+else:
+    lazy_import(globals(), "crescando.expressions", "interval")
 
 ESCAPING = "escaping "
 """Prefix of ``like`` and ``ilike`` if a backslash in the pattern is the escape character."""
@@ -42,7 +47,7 @@ def _native(name: str, operands: Sequence[TypedOperand]) -> Expr | None:
     args = [each.expression for each in operands]
     kinds = [each.column.type for each in operands if each.column]
     has_float = any(each.is_float for each in kinds)
-    if name in ("+", "-") and any(map(parts_of, args)):
+    if name in ("+", "-") and any(map(interval.parts_of, args)):
         return call(name, *map(_as_timestamp, operands))
     if name in _ARITHMETIC:
         agrees = has_float or not any(each.is_integer for each in kinds)

@@ -8,11 +8,11 @@ shape passes the engine's validator here, so errors are reported before anything
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, groupby
 from typing import TYPE_CHECKING, Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from crescando.common.lazy import lazy_import
@@ -76,8 +76,7 @@ PLANS_MAX = 128
 """Plans per statement, one per pattern of value types and NULLs. A full cache is cleared."""
 
 
-@dataclass(frozen=True, slots=True)
-class AggregateCall:
+class AggregateCall(Struct, frozen=True):
     """One aggregate of a read, before binding; `term` is None for count(*)."""
 
     function: str
@@ -86,8 +85,7 @@ class AggregateCall:
     """The argument if it was a string; only the schema decides whether that is a name or SQL."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReturnedColumn:
+class ReturnedColumn(Struct, frozen=True):
     """A column that a write returns, with its value before or after the write."""
 
     name: str
@@ -95,8 +93,7 @@ class ReturnedColumn:
     is_before: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Template:
+class Template(Struct, frozen=True):
     """A read, update or delete before binding."""
 
     kind: Kind
@@ -126,8 +123,7 @@ class Template:
         return placeholders([*terms, *(term for term in (self.where, self.limit) if term is not None)])
 
 
-@dataclass(frozen=True)
-class BoundPlan:
+class BoundPlan(Struct, frozen=True, dict=True):
     """A template bound to one version of a table's schema."""
 
     schema: TableSchema

@@ -3,6 +3,7 @@
 Each part is an ordinary query or write. It receives the results of the parts that it reads as given rows.
 """
 
+import copy
 import dataclasses
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -80,7 +81,7 @@ class Part:
         if tables:
             own, is_recursive = (clause.expressions, clause.args.get("recursive")) if clause else ((), False)
             clause = Node("with", expressions=[*tables, *own], recursive=is_recursive)
-        return dataclasses.replace(statement, tree=self.tree.copy(with_=clause), _owner=None)
+        return copy.replace(statement, tree=self.tree.copy(with_=clause), _owner=None)
 
 
 def parts_of(statement: Parsed) -> list[Part]:

@@ -1,7 +1,7 @@
 """Chooses the function that executes a DDL statement."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 
 from crescando.catalog.names import namespace_of
 from crescando.client.execution import temporary

@@ -1,5 +1,7 @@
 """The clauses of a grouped or DISTINCT query that the client evaluates, once the groups are complete."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple
@@ -15,7 +17,6 @@ from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.values import from_column, sort_keys
 from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.shape import Column, ColumnRef, Kind, Projection, Shape
-from crescando.expressions.binder.group_filters import WantedGroups
 from crescando.expressions.binder.template import AggregateCall
 from crescando.expressions.draws import DRAWS
 from crescando.expressions.expression import (
@@ -29,7 +30,6 @@ from crescando.expressions.expression import (
     with_columns,
 )
 from crescando.expressions.values.columns import take
-from crescando.expressions.values.spellings import canonical_column
 from crescando.query.execute.merging import AGGREGATE_PREFIX, Select, aggregate, is_aggregate
 from crescando.query.execute.plans import ParamValues
 from crescando.roles.protocol.requests import GroupsPage, ReadOutcome, ResultPage
@@ -37,10 +37,14 @@ from crescando.roles.protocol.result_block import TupleBlock
 from crescando.schema import DataType
 
 if TYPE_CHECKING:
+    from crescando.expressions.binder.group_filters import WantedGroups
+    from crescando.expressions.values import spellings
     from crescando.query.execute.late_sort_keys import sort_column
     from crescando.query.logical import laziness
     from crescando.query.logical.tie_breakers import is_costly_key
 else:
+    lazy_import(globals(), "crescando.expressions.binder.group_filters", "WantedGroups")
+    lazy_import(globals(), "crescando.expressions.values", "spellings")
     lazy_import(globals(), "crescando.query.execute.late_sort_keys", "sort_column")
     lazy_import(globals(), "crescando.query.logical", "laziness")
     lazy_import(globals(), "crescando.query.logical.tie_breakers", "is_costly_key")
@@ -235,7 +239,7 @@ class GroupClauses:
             outputs = list(map(rows.compute, self.outputs))
         keys = self._order_by([*columns, *outputs], rows, n_wanted) if self.order else []
         if self.is_distinct and len(columns[0]) > 1:
-            compared = map(from_column, map(canonical_column, outputs))
+            compared = map(from_column, map(spellings.canonical_column, outputs))
             words = [word for each in compared for word in sort_keys(each, is_descending=False)]
             first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
             ties = outputs = [take(column, first) for column in outputs]

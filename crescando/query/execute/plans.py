@@ -5,11 +5,11 @@ from __future__ import annotations
 import copy
 from collections.abc import Sequence, Sized
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import msgspec
 import numpy as np
+from msgspec import Struct
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator
@@ -41,8 +41,7 @@ EXPLAINING: ContextVar[Parsed] = ContextVar("explaining")
 """The EXPLAIN in progress, whose options apply at any depth of its plan."""
 
 
-@dataclass(frozen=True, slots=True)
-class PlanContext:
+class PlanContext(Struct, frozen=True):
     """What a statement is planned with. The plan runs only on these versions of its tables."""
 
     dispatcher: Dispatcher

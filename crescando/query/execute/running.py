@@ -11,7 +11,6 @@ from crescando.client.execution.sql_types import Fetches
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
-from crescando.client.locks.statements.table_locks import TableLocks
 from crescando.client.locks.turns import Turn
 from crescando.common.logs import get_logger
 from crescando.common.signals import ends_work
@@ -21,6 +20,7 @@ from crescando.query.execute.delegation import DelegatingHandle
 from crescando.schema import TableSchema
 
 if TYPE_CHECKING:
+    from crescando.client.locks.statements.table_locks import TableLocks
     from crescando.client.transactions.dispatcher import TransactionDispatcher
 
 PlannedFor = Mapping[str, TableSchema | None]

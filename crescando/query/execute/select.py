@@ -7,7 +7,7 @@ order are evaluated in the client, where the groups are complete, as is a SELECT
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +16,6 @@ from msgspec import structs
 
 from crescando.catalog.sources import require_one_state
 from crescando.client.data.answer import Answer
-from crescando.client.execution import timings
 from crescando.client.execution.clauses import RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import StepsHandle
@@ -68,10 +67,12 @@ from crescando.sql.information_schema import is_system_table
 from crescando.types import Position
 
 if TYPE_CHECKING:
+    from crescando.client.execution import timings
     from crescando.client.execution.answer_stream import AnswerStream
     from crescando.query.execute.late_outputs import LateOutputs
     from crescando.query.execute.late_sort_keys import LateSortKeys
 else:
+    lazy_import(globals(), "crescando.client.execution", "timings")
     lazy_import(globals(), "crescando.query.execute.late_outputs", "LateOutputs")
     lazy_import(globals(), "crescando.query.execute.late_sort_keys", "LateSortKeys")
 

@@ -6,7 +6,7 @@ again only if one of those rows has changed.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
+from copy import replace
 from functools import cached_property, partial
 from itertools import chain, repeat
 from typing import Any

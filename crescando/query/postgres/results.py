@@ -1,16 +1,21 @@
 """Gives the store's results the column names and the padding of PostgreSQL's, and their frame types."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
 from crescando.client.data.answer import Answer
-from crescando.client.execution.answer_stream import AnswerStream
 from crescando.client.execution.outcome import WriteResult
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.statement.shape import Column
 from crescando.roles.protocol.result_block import EmptyRowBlock, ResultPage
 from crescando.sql.postgres.statements import Translated
+
+if TYPE_CHECKING:
+    from crescando.client.execution.answer_stream import AnswerStream
+else:
+    lazy_import(globals(), "crescando.client.execution.answer_stream", "AnswerStream")
 
 
 def presented(result: Any, translated: Translated) -> Any:

@@ -15,8 +15,6 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, block_all, checked_timeout
 from crescando.client.locks.catalog import UNLOCK_TIMEOUT_S
-from crescando.client.transactions.mode import Mode
-from crescando.client.transactions.retry import finish, retrying
 from crescando.common.lazy import lazy_import
 from crescando.common.signals import ends_work, refuse_blocking
 from crescando.errors import StatementError
@@ -27,8 +25,12 @@ from crescando.sql.parser.control import Control
 
 if TYPE_CHECKING:
     from crescando.client.transactions.dispatcher import TransactionDispatcher
+    from crescando.client.transactions.mode import Mode
+    from crescando.client.transactions.retry import finish, retrying
     from crescando.query.set_constraints import set_constraints
 else:
+    lazy_import(globals(), "crescando.client.transactions.mode", "Mode")
+    lazy_import(globals(), "crescando.client.transactions.retry", "finish", "retrying")
     lazy_import(globals(), "crescando.query.set_constraints", "set_constraints")
 
 

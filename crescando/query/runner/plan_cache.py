@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec import Struct, field
 
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.outages import confirming
@@ -43,8 +43,7 @@ CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
 
 
-@dataclass(slots=True)
-class _SharedEntry:
+class _SharedEntry(Struct):
     """The cache entry of statements that differ only in their lifted literals."""
 
     catalog: Catalog

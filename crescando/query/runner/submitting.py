@@ -9,7 +9,7 @@ The handle of the last step is the statement's. If another step may follow, a `S
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
@@ -20,6 +20,7 @@ from crescando.client.execution.params import copied, detached
 from crescando.client.execution.sql_types import Fetches
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.memory.guard import ClientGuard
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.row_errors import LargeResultError
 from crescando.engine.budget import INLINE
 from crescando.errors import QueryMemoryError, StatementError
@@ -39,10 +40,14 @@ from crescando.query.runner.plan_cache import (
 )
 from crescando.query.runner.planner import is_cut, is_shared_join
 from crescando.query.runner.queue import StatementQueue
-from crescando.query.runner.suspended import SuspendedHandle
 from crescando.sql.bound import Bound, Source
 from crescando.sql.clock import CLOCK, carried
 from crescando.sql.routines import is_urgent
+
+if TYPE_CHECKING:
+    from crescando.query.runner.suspended import SuspendedHandle
+else:
+    lazy_import(globals(), "crescando.query.runner.suspended", "SuspendedHandle")
 
 
 class Submission(Struct):

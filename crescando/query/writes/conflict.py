@@ -7,7 +7,7 @@ skips duplicates of the primary key, and `serializable.conflicts` those of other
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 
 import numpy as np
 from msgspec import structs

@@ -1,8 +1,9 @@
 """Parses transaction control: BEGIN, COMMIT, ROLLBACK, savepoints, SET TRANSACTION and SET CONSTRAINTS."""
 
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Literal
+
+from msgspec import Struct
 
 from crescando.errors import NotSupportedError, PostgresError
 from crescando.sql.dialects import POSTGRES
@@ -37,16 +38,14 @@ _MODES = {
 _CACHED_LENGTH_MAX = 100
 
 
-@dataclass(frozen=True, slots=True)
-class ConstraintRef:
+class ConstraintRef(Struct, frozen=True):
     """A name in SET CONSTRAINTS."""
 
     schema: str
     name: str
 
 
-@dataclass(frozen=True, slots=True)
-class Control:
+class Control(Struct, frozen=True):
     """A parsed statement. `name` is that of a savepoint, and `chains` stands for AND CHAIN."""
 
     verb: Verb

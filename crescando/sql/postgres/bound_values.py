@@ -1,12 +1,11 @@
 """A bound expression with its PostgreSQL type, and the literals and parameters that it depends on."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
 from typing import Any, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from crescando.catalog.originals import Original
 from crescando.errors import PostgresError
@@ -46,8 +45,7 @@ class _DerivedParameter(NamedTuple):
         return None
 
 
-@dataclass
-class Inputs:
+class Inputs(Struct):
     """The literals and parameters of the statement that is being bound."""
 
     parameters: dict[int, Type]

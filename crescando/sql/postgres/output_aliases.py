@@ -1,7 +1,6 @@
 """Lets the clauses of a SELECT use the aliases of its outputs, where PostgreSQL would find no such name."""
 
-from dataclasses import dataclass, field
-
+from msgspec import field
 from msgspec.structs import replace
 
 from crescando.errors import PostgresError
@@ -15,8 +14,7 @@ _SYSTEM_COLUMNS = ("xmin", "xmax", "cmin", "cmax", "tableoid")
 """PostgreSQL's tables have these columns, so they must not come to mean an output."""
 
 
-@dataclass(eq=False)
-class SelectScope(Scope):
+class SelectScope(Scope, eq=False):
     """The scope of a SELECT, in which a name that means nothing else stands for an earlier output."""
 
     outputs: list[Value] = field(default_factory=list)

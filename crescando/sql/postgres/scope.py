@@ -5,13 +5,14 @@ an enclosing query. No output or inner item can therefore capture a column, in t
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from crescando.catalog.names import SCHEMA
+from crescando.common.lazy import lazy_import
 from crescando.errors import PostgresError, UnknownName
 from crescando.schema import TableSchema
 from crescando.sql.dialects import SYSTEM_SCHEMAS
@@ -22,9 +23,13 @@ from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.resolver import Resolver
 from crescando.sql.postgres.types import RECORD, UNKNOWN, Type, type_of
 from crescando.sql.postgres.values import NULL, Value, is_unbuilt_array, range_checked, resolved, scalar
-from crescando.sql.printer import printed
 from crescando.sql.search_path import Name
 from crescando.sql.tree import Node, column, identifier, literal, start_of, table_alias
+
+if TYPE_CHECKING:
+    from crescando.sql.printer import printed
+else:
+    lazy_import(globals(), "crescando.sql.printer", "printed")
 
 FIELD = "\0"
 """Separates the name of an output that is a row from that of one of its fields."""
@@ -42,8 +47,7 @@ Stars = Sequence[tuple[int, Node, list[Value]]]
 """The index, the node and the columns of each ``*`` in a select list."""
 
 
-@dataclass(eq=False)
-class Scope:
+class Scope(Struct, eq=False):
     """The columns that one query level can name."""
 
     parent: Scope | None = None

@@ -1,6 +1,6 @@
 """The binder of a whole statement. It adds MERGE to the queries and writes that its base classes bind."""
 
-import dataclasses
+import copy
 from typing import Any
 
 from crescando.errors import PostgresError
@@ -34,8 +34,8 @@ class StatementBinder(WritingWithBinder):
                 hint="Give the target table or the data source another alias.",
             )
         scopes = {
-            Match.SOURCE_ONLY: dataclasses.replace(both),
-            Match.TARGET_ONLY: dataclasses.replace(both, tables={alias: target}, columns=target),
+            Match.SOURCE_ONLY: copy.replace(both),
+            Match.TARGET_ONLY: copy.replace(both, tables={alias: target}, columns=target),
             Match.BOTH: both,
         }
         source_aliases = list(both.tables)

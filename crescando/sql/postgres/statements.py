@@ -1,9 +1,9 @@
 """Parses, classifies and binds one statement, without a cache."""
 
 from collections.abc import Callable, Mapping, Sequence, Set
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from crescando.catalog.datatypes.collations import doubt_about
@@ -68,8 +68,7 @@ _OF_SERVER = {
 """The objects whose DDL the server parses, and how their command tags end."""
 
 
-@dataclass(slots=True)
-class Translated:
+class Translated(Struct):
     """A bound statement. Callers share it, and must not change it.
 
     `kind` is "query", "insert", "update", "delete", "merge", "ddl", "explain", "other" (a command for the
@@ -122,7 +121,7 @@ class Translated:
     """The types of the `outputs` in data frames; see `frame_types.of_outputs`."""
     output_oids: tuple[int, ...] = ()
     """The types of the `outputs`, if one of them is JSON, a UUID, or an array of these."""
-    is_direct: bool = field(init=False)
+    is_direct: bool = False
     """Whether `source` runs with the client's parameters as they are, without `source_for` and `bind`."""
 
     def __post_init__(self) -> None:

@@ -5,9 +5,10 @@ list, and a value of an OID alias type such as ``regclass`` by its OID.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec import Struct
 
 from crescando.catalog.datatypes.array_literals import join_array, mapped
 from crescando.common.lazy import lazy_import
@@ -40,8 +41,7 @@ def type_named(name: str) -> Type:
     return Type(name.removeprefix("_"), is_array=name[0] == "_")
 
 
-@dataclass(frozen=True, eq=False)
-class ClientFunction:
+class ClientFunction(Struct, frozen=True, eq=False):
     """A function that the client evaluates; see `Routine`.
 
     Attributes

@@ -32,15 +32,16 @@ from crescando.sql.postgres.scope import (
 from crescando.sql.postgres.sources import set_calls
 from crescando.sql.postgres.types import INT8, TEXT, UNKNOWN, type_of
 from crescando.sql.postgres.values import Value, assigned, required, resolved, scalar
-from crescando.sql.printer import printed
 from crescando.sql.tree import Node, identifier, literal
 
 if TYPE_CHECKING:
     from crescando.sql.postgres import xmax
     from crescando.sql.postgres.presence import with_presence
+    from crescando.sql.printer import printed
 else:
     lazy_import(globals(), "crescando.sql.postgres", "xmax")
     lazy_import(globals(), "crescando.sql.postgres.presence", "with_presence")
+    lazy_import(globals(), "crescando.sql.printer", "printed")
 
 _DEFAULT = Value(Node("default"), UNKNOWN)
 _CELL = re.compile(rf"[nN]?({STRING})|(-?[0-9.]++)|(\w++)")

@@ -4,7 +4,7 @@ import gzip
 import os
 import re
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path

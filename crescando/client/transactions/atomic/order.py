@@ -14,51 +14,79 @@ Invariants:
   it. The store's threads advance it, one at a time, and never wait.
 """
 
+from __future__ import annotations
+
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate, chain, islice, takewhile
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
+
+from msgspec import Struct
 
 from crescando.client.execution.backend import ORDERED, Backend, Intercepted, former_names
 from crescando.client.execution.batches import rows_of, writes_of
-from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.execution.generation import Generation
-from crescando.client.execution.row_draws import needs_search
-from crescando.client.execution.write_sizes import may_be_large, needs_estimate
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, block_all
-from crescando.client.locks.statements.table_locks import await_sequence
-from crescando.client.transactions.atomic.infallible import depends_on_parameters, returns_one_row
-from crescando.client.transactions.atomic.returned_size import needs_measuring
-from crescando.client.transactions.atomic.speculative import Speculation
-from crescando.client.transactions.atomic.write import (
-    CANCELLED,
-    WITHOUT_EFFECT,
-    AtomicWrite,
-    completed,
-    is_plain,
-    send_unless_locked,
-    speculation_of,
-)
-from crescando.client.transactions.buffer.growth import may_lengthen
+from crescando.client.transactions.atomic.failures import CANCELLED, WITHOUT_EFFECT
+from crescando.common.lazy import lazy_import
 from crescando.common.threads import Future, new_mutex
 from crescando.compute.statement.shape import Kind, Row, Shape
 from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.locking.queues import Wait
 from crescando.roles.protocol.requests import Request, RequestBatch, SchemaChanged
 
+if TYPE_CHECKING:
+    from crescando.client.execution.claims import Claims, supplied_keys
+    from crescando.client.execution.generation import Generation
+    from crescando.client.execution.row_draws import needs_search
+    from crescando.client.execution.write_sizes import may_be_large, needs_estimate
+    from crescando.client.locks.statements.table_locks import await_sequence
+    from crescando.client.transactions.atomic.infallible import depends_on_parameters, returns_one_row
+    from crescando.client.transactions.atomic.returned_size import needs_measuring
+    from crescando.client.transactions.atomic.speculative import Speculation
+    from crescando.client.transactions.atomic.write import (
+        AtomicWrite,
+        completed,
+        is_plain,
+        send_unless_locked,
+        speculation_of,
+    )
+    from crescando.client.transactions.buffer.growth import may_lengthen
+else:
+    lazy_import(globals(), "crescando.client.execution.claims", "Claims", "supplied_keys")
+    lazy_import(globals(), "crescando.client.execution.generation", "Generation")
+    lazy_import(globals(), "crescando.client.execution.row_draws", "needs_search")
+    lazy_import(globals(), "crescando.client.execution.write_sizes", "may_be_large", "needs_estimate")
+    lazy_import(globals(), "crescando.client.locks.statements.table_locks", "await_sequence")
+    lazy_import(
+        globals(),
+        "crescando.client.transactions.atomic.infallible",
+        "depends_on_parameters",
+        "returns_one_row",
+    )
+    lazy_import(globals(), "crescando.client.transactions.atomic.returned_size", "needs_measuring")
+    lazy_import(globals(), "crescando.client.transactions.atomic.speculative", "Speculation")
+    lazy_import(
+        globals(),
+        "crescando.client.transactions.atomic.write",
+        "AtomicWrite",
+        "completed",
+        "is_plain",
+        "send_unless_locked",
+        "speculation_of",
+    )
+    lazy_import(globals(), "crescando.client.transactions.buffer.growth", "may_lengthen")
+
 _MEASURED_MAX = 1_024
 """The entries whose returned rows are measured together."""
 
 
-@dataclass(slots=True)
-class _Held:
+class _Held(Struct):
     """A call of the backend that waits for its turn; `promises` fail if it cannot be made."""
 
     call: Callable[[], None]
@@ -66,8 +94,7 @@ class _Held:
     requests: Sequence[Request] = ()
 
 
-@dataclass(slots=True)
-class _Generating:
+class _Generating(Struct):
     """A write that waits for identity values."""
 
     generation: Generation
@@ -76,7 +103,7 @@ class _Generating:
     is_awaited: bool = False
 
 
-_Entry = AtomicWrite | _Held | _Generating
+type _Entry = AtomicWrite | _Held | _Generating
 
 
 @former_names
@@ -106,7 +133,7 @@ class SessionOrder:
         self._estimating: Promise[None] | None = None
         self._n_alone = 0
         """The writes that must run by themselves before `_measure_ahead` is tried again."""
-        session.current_values.await_unlocked = partial(await_sequence, session)
+        session.current_values.await_unlocked = lambda host: await_sequence(session, host)
         self._unordered.current_values = session.current_values
 
     def submit(self, request: Request, pending: Pending) -> None:

@@ -15,9 +15,10 @@ import weakref
 from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -67,8 +68,7 @@ WORKERS = 2
 """Rounds of one session whose results are built at a time."""
 
 
-@dataclass(slots=True, eq=False)
-class _Lane:
+class _Lane(Struct, eq=False):
     key: Hashable
     call_later: Callable[[float, Callable[[], None]], Any]
     collecting: JoinRound | None = None
