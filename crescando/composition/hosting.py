@@ -12,10 +12,11 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from time import sleep
 from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
 
 from crescando.client.memory.pool import POOL
 from crescando.common.clock import perf_counter
@@ -62,8 +63,7 @@ def log_scan_fault(error: Exception) -> None:
     logger.error("a scan failed: %s\n%s", type(error).__name__, stack)
 
 
-@dataclass(slots=True)
-class HostedProcess:
+class HostedProcess(msgspec.Struct):
     """A process's core, the pump that drives it and, for a storage process, its engine.
 
     After the process stops, these are None and `reason` says why. `cycle_s` is the total time spent in scans.

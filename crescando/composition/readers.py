@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
 
 from crescando.client.execution.direct import DirectScan, Reads
 from crescando.client.futures.pending import Pending
@@ -69,8 +71,7 @@ _SCOPE = (FULL_RING,)
 _RANK, _TURN, _IS_PREPARED = attrgetter("rank"), attrgetter("turn"), attrgetter("is_prepared")
 
 
-@dataclass(slots=True)
-class DirectTotals:
+class DirectTotals(msgspec.Struct):
     """The queries that were answered without the log, by key or by programs, and their elapsed time."""
 
     n_lookups: int = 0

@@ -9,8 +9,6 @@ Invariants (Lamport, Malkhi, Zhou 2010, R-alpha):
   must rejoin with a higher incarnation.
 """
 
-from dataclasses import dataclass, field
-
 import msgspec
 
 from crescando.consensus.quorum import Membership
@@ -53,8 +51,7 @@ class MembershipState(msgspec.Struct, frozen=True, array_like=True):
     leavers: tuple[tuple[ProcessId, int], ...]
 
 
-@dataclass(slots=True)
-class MembershipHistory:
+class MembershipHistory(msgspec.Struct):
     """The memberships that may still govern an undecided instance.
 
     Attributes
@@ -75,8 +72,8 @@ class MembershipHistory:
     alpha: int
     governing: list[Membership]
     size: int
-    incarnations: dict[str, int] = field(default_factory=dict)
-    leavers: dict[ProcessId, int] = field(default_factory=dict)
+    incarnations: dict[str, int] = msgspec.field(default_factory=dict)
+    leavers: dict[ProcessId, int] = msgspec.field(default_factory=dict)
 
     @classmethod
     def initial(cls, alpha: int, genesis: Membership) -> MembershipHistory:

@@ -8,9 +8,9 @@ A *marker* is the first byte of a MessagePack value. Out-of-bounds reads are alw
 begin inside its payload, and the last value must end exactly where the payload does.
 """
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -80,8 +80,7 @@ _SIGNED = 0xD0
 """The first of the four markers of signed integers."""
 
 
-@dataclass(slots=True)
-class CallBatch:
+class CallBatch(msgspec.Struct):
     """The payloads of a delivery, parsed as far as their parameters.
 
     Attributes

@@ -8,9 +8,9 @@ storage layout or on the other reads in its scan.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 
+import msgspec
 import numpy as np
 
 from crescando.compute.columns.dtypes import PHYSICAL
@@ -24,8 +24,7 @@ PAGE_ROWS = 1 << 16
 """The most rows of a page of a stream. A capped read fails beyond this or `PAGE_BYTES`."""
 
 
-@dataclass(frozen=True, slots=True)
-class PageSpan:
+class PageSpan(msgspec.Struct, frozen=True):
     """One page: rows ``start:stop``, which belong to reads ``first:last``.
 
     Attributes

@@ -81,8 +81,7 @@ class ColumnPath:
         return (self,)
 
 
-@dataclass(frozen=True, slots=True)
-class CompositePath:
+class CompositePath(msgspec.Struct, frozen=True):
     """An access path over several columns.
 
     `parts` are equalities, optionally followed by one closed range. `rest` holds the remaining conjuncts.

@@ -16,9 +16,10 @@ party with such a wait is `Wanted`, the client surrenders that space, until the 
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
 from itertools import chain, count
 from typing import Any
+
+import msgspec
 
 from crescando.locking.messages import (
     MARKER_KEY,
@@ -71,8 +72,7 @@ the client answers no probe. Markers stand for the rest, so that other clients a
 """
 
 
-@dataclass(slots=True, eq=False)
-class Trial:
+class Trial(msgspec.Struct, eq=False):
     """An `Attempt` on some `names` or, with a `mode`, on the table."""
 
     holder: Holder
@@ -86,19 +86,18 @@ class Trial:
     context: Any = None
 
 
-@dataclass(slots=True)
-class Events:
+class Events(msgspec.Struct):
     """What the manager's messages have caused, apart from `LockQueues.granted`."""
 
-    replies: dict[Wait | Trial, Granted | None] = field(default_factory=dict)
+    replies: dict[Wait | Trial, Granted | None] = msgspec.field(default_factory=dict)
     """None for a trial that a new right covers, and that the client must repeat by itself."""
-    victims: dict[Wait, Deadlocked] = field(default_factory=dict)
+    victims: dict[Wait, Deadlocked] = msgspec.field(default_factory=dict)
     """The waits that a deadlock has ended."""
-    wanted_tables: list[int] = field(default_factory=list)
-    lost: list[Holder] = field(default_factory=list)
-    recalled: list[Space] = field(default_factory=list)
+    wanted_tables: list[int] = msgspec.field(default_factory=list)
+    lost: list[Holder] = msgspec.field(default_factory=list)
+    recalled: list[Space] = msgspec.field(default_factory=list)
     """The spaces to `surrender` once the writes that were sent without locks have ended."""
-    others: list[ManagerItem] = field(default_factory=list)
+    others: list[ManagerItem] = msgspec.field(default_factory=list)
     """The items that do not concern locks."""
 
 

@@ -16,10 +16,11 @@ Invariants:
 from bisect import insort
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import chain, takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple
+
+import msgspec
 
 from crescando.locking.modes import LockMode, LockStrength
 
@@ -45,8 +46,7 @@ class Activity(NamedTuple):
     role: int = 0
 
 
-@dataclass(slots=True, eq=False)
-class Party:
+class Party(msgspec.Struct, eq=False):
     """Holders of locks that wait together, such as the transaction and the advisory locks of a connection."""
 
     wait: Wait | None = None
@@ -92,8 +92,7 @@ class Holder:
         return False
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
-class _Wait:
+class _Wait(msgspec.Struct, eq=False, kw_only=True):
     since_s: float
     number: int = 0
     """That of the request to the manager, if there is one. A client's queues do not grant such a wait."""
@@ -102,8 +101,7 @@ class _Wait:
     statement: str = ""
 
 
-@dataclass(slots=True, eq=False)
-class NameWait(_Wait):
+class NameWait(_Wait, eq=False):
     """A request for a `Name`."""
 
     holder: Holder
@@ -111,8 +109,7 @@ class NameWait(_Wait):
     strength: LockStrength
 
 
-@dataclass(slots=True, eq=False)
-class TableWait(_Wait):
+class TableWait(_Wait, eq=False):
     """A request for a table or a sequence."""
 
     holder: Holder
@@ -126,8 +123,7 @@ class TableWait(_Wait):
         return self.courtesy is None or not self.courtesy.outlasting
 
 
-@dataclass(slots=True, eq=False)
-class LoggedWait(_Wait):
+class LoggedWait(_Wait, eq=False):
     """A wait for a lock that is in the Config. The queues never grant it; it only adds to the graph."""
 
     holder: Holder
@@ -149,8 +145,7 @@ def activity_of(wait: Wait) -> Activity:
     return activity._replace(statement=f"{activity.statement[:STATEMENT_LENGTH_MAX]}...")
 
 
-@dataclass(slots=True)
-class Courtesy:
+class Courtesy(msgspec.Struct):
     """The state of a request that lets later ones pass, as that of CREATE INDEX CONCURRENTLY must.
 
     It first waits for the `outlasting` holders, and then joins the queue for a short time. If holders remain

@@ -1,10 +1,11 @@
 """What the lock manager records of each client, of its holders, and of each space."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from itertools import filterfalse
 from math import inf
 from typing import NamedTuple
+
+import msgspec
 
 from crescando.locking.messages import (
     Acquire,
@@ -35,8 +36,7 @@ class RemoteHolder(Holder):
         """The sum of the `Request.size` of its deferred requests."""
 
 
-@dataclass(slots=True, eq=False)
-class Session:
+class Session(msgspec.Struct, eq=False):
     """One client.
 
     Attributes
@@ -64,10 +64,10 @@ class Session:
     is_continuous: bool
     is_successor: bool
     unverified: list[Space] | None
-    holders: dict[int, RemoteHolder] = field(default_factory=dict)
-    parties: dict[int, tuple[Party, set[int]]] = field(default_factory=dict)
-    rights: dict[Space, Right] = field(default_factory=dict)
-    early_asks: list[Ask] = field(default_factory=list)
+    holders: dict[int, RemoteHolder] = msgspec.field(default_factory=dict)
+    parties: dict[int, tuple[Party, set[int]]] = msgspec.field(default_factory=dict)
+    rights: dict[Space, Right] = msgspec.field(default_factory=dict)
+    early_asks: list[Ask] = msgspec.field(default_factory=list)
     probed_s: float = inf
     asked_s: float = -inf
     pinned_s: float = -inf
@@ -119,8 +119,7 @@ class Request(NamedTuple):
         return self.holder.is_weak
 
 
-@dataclass(slots=True, eq=False)
-class SpaceState:
+class SpaceState(msgspec.Struct, eq=False):
     """Who has rights to a space, and who uses it through the manager.
 
     Attributes
@@ -133,10 +132,10 @@ class SpaceState:
         When the `last` session has last used it, any other session, and any for a lock that is not weak.
     """
 
-    rights: dict[Session, Right] = field(default_factory=dict)
-    recalled: set[Session] = field(default_factory=set)
-    users: dict[RemoteHolder, bool] = field(default_factory=dict)
-    deferred: list[Request] = field(default_factory=list)
+    rights: dict[Session, Right] = msgspec.field(default_factory=dict)
+    recalled: set[Session] = msgspec.field(default_factory=set)
+    users: dict[RemoteHolder, bool] = msgspec.field(default_factory=dict)
+    deferred: list[Request] = msgspec.field(default_factory=list)
     last: Session | None = None
     used_s: float = -inf
     other_s: float = -inf

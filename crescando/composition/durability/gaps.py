@@ -8,14 +8,14 @@ leaves no gap after the log of a range's owner, because of these invariants of `
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from crescando.composition.durability.format import LoadEvent
 from crescando.composition.durability.stored_replica import StoredReplica
 
 
-@dataclass(frozen=True, slots=True)
-class Gap:
+class Gap(msgspec.Struct, frozen=True):
     """Why a replica cannot be used. `description` names the files."""
 
     description: str

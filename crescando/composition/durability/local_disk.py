@@ -15,10 +15,11 @@ import stat
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from posixpath import basename, dirname
 from zlib import crc32
+
+import msgspec
 
 from crescando.common.threads import Future, Mutex
 from crescando.composition.durability.disk import TEMP_SUFFIX, sync_directory, sync_file, unwritable
@@ -78,8 +79,7 @@ class LocalSource:
             ) from error
 
 
-@dataclass(slots=True)
-class _OpenFile:
+class _OpenFile(msgspec.Struct):
     """A file that is being appended to, and the length that the appends have given it."""
 
     path: str

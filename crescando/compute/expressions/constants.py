@@ -5,10 +5,10 @@ Python call per operation. The conversion also checks the parameters' types.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -26,8 +26,7 @@ from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
 
 
-@dataclass(frozen=True, slots=True)
-class InLists:
+class InLists(msgspec.Struct, frozen=True):
     """One IN list per operation, concatenated.
 
     Operation i has the non-NULL values ``offsets[i]:offsets[i + 1]``, and also a NULL if ``has_null[i]`` is
@@ -37,7 +36,7 @@ class InLists:
     offsets: I64
     values: Value
     has_null: NDArray[np.bool_]
-    indexes: dict[tuple[DataType, int | None], tuple[I64, I64]] = field(default_factory=dict)
+    indexes: dict[tuple[DataType, int | None], tuple[I64, I64]] = msgspec.field(default_factory=dict)
     """The cache of `in_list`, by the tested type and the operation."""
 
 

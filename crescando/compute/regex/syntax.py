@@ -1,8 +1,9 @@
 """Parses PostgreSQL's advanced regular expressions. Flags are applied here, so the tree has none."""
 
 import re
-from dataclasses import dataclass
 from itertools import chain
+
+import msgspec
 
 from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.regex.alphabets import OWN, Alphabet
@@ -20,29 +21,25 @@ _SHORTHANDS = {"d": "digit", "s": "space", "w": "word"}
 _COUNTS = {"*": (0, None), "+": (1, None), "?": (0, 1)}
 
 
-@dataclass(frozen=True, slots=True)
-class Characters:
+class Characters(msgspec.Struct, frozen=True):
     """Any one of a set of characters."""
 
     ranges: Ranges
 
 
-@dataclass(frozen=True, slots=True)
-class Constraint:
+class Constraint(msgspec.Struct, frozen=True):
     """A condition on a position: the letter of its escape, or ``^`` and ``$`` for the ends of a line."""
 
     kind: str
 
 
-@dataclass(frozen=True, slots=True)
-class Lookaround(Constraint):
+class Lookaround(Constraint, frozen=True):
     """A lookahead or lookbehind constraint. Its kind is ``?=``, ``?!``, ``?<=`` or ``?<!``."""
 
     body: Group
 
 
-@dataclass(frozen=True, slots=True)
-class Repeat:
+class Repeat(msgspec.Struct, frozen=True):
     """A quantified atom. An exact count is neither greedy nor lazy."""
 
     atom: Node
@@ -51,8 +48,7 @@ class Repeat:
     is_lazy: bool | None
 
 
-@dataclass(frozen=True, slots=True)
-class Group:
+class Group(msgspec.Struct, frozen=True):
     """Alternative sequences, captured unless `number` is 0."""
 
     branches: list[list[Node]]

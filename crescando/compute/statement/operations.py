@@ -7,7 +7,6 @@ sequence with `by_shape`.
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, cast
 
@@ -109,8 +108,7 @@ def last_position(entry: Entry) -> int:
     return int(entry.position[-1])
 
 
-@dataclass(slots=True)
-class OperationArrays:
+class OperationArrays(msgspec.Struct):
     """The operations of one shape within a batch, in log order, as parallel arrays.
 
     Attributes

@@ -7,7 +7,8 @@ majority's digest, and a member that differs from it stops.
 
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass, field
+
+import msgspec
 
 from crescando.consensus.multipaxos.messages import Attestation
 from crescando.consensus.quorum import Membership
@@ -17,12 +18,11 @@ DIGESTS_MAX = 64
 """Own digests retained. Members report only their newest, and lag slightly behind each other."""
 
 
-@dataclass(slots=True)
-class Attestations:
+class Attestations(msgspec.Struct):
     """This member's recent digests by instance, and the newest reported by each peer."""
 
-    own: dict[int, bytes] = field(default_factory=dict)
-    reported: dict[ProcessId, Attestation] = field(default_factory=dict)
+    own: dict[int, bytes] = msgspec.field(default_factory=dict)
+    reported: dict[ProcessId, Attestation] = msgspec.field(default_factory=dict)
 
     @property
     def newest(self) -> Attestation | None:

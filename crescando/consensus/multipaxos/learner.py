@@ -7,22 +7,22 @@ Invariants:
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass, field
+
+import msgspec
 
 from crescando.consensus.membership import Change
 
 
-@dataclass(slots=True)
-class Learner[V]:
+class Learner[V](msgspec.Struct):
     """Decided values by instance; those up to `learned` have been output.
 
     Sizes are computed lazily, because only a leader needs them.
     """
 
-    decided: dict[int, V | Change | None] = field(default_factory=dict)
+    decided: dict[int, V | Change | None] = msgspec.field(default_factory=dict)
     learned: int = 0
     trimmed: int = 0
-    _sizes: dict[int, int] = field(default_factory=dict)
+    _sizes: dict[int, int] = msgspec.field(default_factory=dict)
     _sized_upto: int = 0
     _n_bytes: int = 0  # The sum of `_sizes`, which covers the retained values up to `_sized_upto`.
 

@@ -11,14 +11,14 @@ In order of priority:
 
 import math
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+
+import msgspec
 
 from crescando.consensus.membership import Change, MembershipHistory
 from crescando.types import ProcessId
 
 
-@dataclass(slots=True)
-class MembershipPolicy:
+class MembershipPolicy(msgspec.Struct):
     """Tracks join requests and member liveness for the leader.
 
     Attributes
@@ -34,8 +34,8 @@ class MembershipPolicy:
     me: ProcessId
     removal_s: float
     minimum: int
-    applicants: dict[ProcessId, None] = field(default_factory=dict)
-    _replied_s: dict[ProcessId, float] = field(default_factory=dict)
+    applicants: dict[ProcessId, None] = msgspec.field(default_factory=dict)
+    _replied_s: dict[ProcessId, float] = msgspec.field(default_factory=dict)
 
     def reset(self) -> None:
         """Restart all removal timeouts at the next call of `due_changes`."""

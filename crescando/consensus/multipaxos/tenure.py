@@ -5,7 +5,8 @@ far to trim the log.
 """
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
+
+import msgspec
 
 from crescando.consensus.multipaxos.messages import HeartbeatReply
 from crescando.consensus.multipaxos.timing import PaxosTiming
@@ -13,8 +14,7 @@ from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
 
-@dataclass(slots=True)
-class Tenure:
+class Tenure(msgspec.Struct):
     """The heartbeat state of one term as leader.
 
     Attributes
@@ -40,10 +40,10 @@ class Tenure:
     since_s: float = 0.0
     needs_restart: bool = False
     heartbeat_at_s: float = 0.0
-    answered_s: dict[ProcessId, float] = field(default_factory=dict)
-    learned_by: dict[ProcessId, int] = field(default_factory=dict)
+    answered_s: dict[ProcessId, float] = msgspec.field(default_factory=dict)
+    learned_by: dict[ProcessId, int] = msgspec.field(default_factory=dict)
     round: int = 0
-    answered_round: dict[ProcessId, int] = field(default_factory=dict)
+    answered_round: dict[ProcessId, int] = msgspec.field(default_factory=dict)
 
     def begin(self, now_s: float) -> None:
         """Start a new term."""

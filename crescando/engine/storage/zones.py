@@ -18,8 +18,8 @@ Checkpoints also use the versions, to find the columns that have changed.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+import msgspec
 import numpy as np
 
 from crescando.compute.columns.encoded import BitColumn, ColumnData
@@ -37,8 +37,7 @@ _DECODED_ZONES = 16
 """How many zones are decoded at a time, so that their keys stay in the processor's cache."""
 
 
-@dataclass(slots=True)
-class _Computed:
+class _Computed(msgspec.Struct):
     """The cached ends of the first `n_rows` rows of one version of a column."""
 
     version: int

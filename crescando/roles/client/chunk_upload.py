@@ -18,7 +18,6 @@ Invariants:
 
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -62,8 +61,7 @@ BYPASS_S = 5.0
 """Time without a reply or progress after which a replica is bypassed. A hung one is expelled earlier."""
 
 
-@dataclass(slots=True, eq=False)
-class _PendingStep:
+class _PendingStep(msgspec.Struct, eq=False):
     """A step that is not logged yet.
 
     `due_s` maps the replicas that have not confirmed it to the time of the next attempt for each. `awaited`
@@ -75,9 +73,9 @@ class _PendingStep:
     request: Request
     progressed_s: float
     first_refused_s: float | None = None
-    due_s: dict[ProcessId, float] = field(default_factory=dict)
-    awaited: set[ProcessId] = field(default_factory=set)
-    confirmed: set[ProcessId] = field(default_factory=set)
+    due_s: dict[ProcessId, float] = msgspec.field(default_factory=dict)
+    awaited: set[ProcessId] = msgspec.field(default_factory=set)
+    confirmed: set[ProcessId] = msgspec.field(default_factory=set)
     config: Config | None = None
     n_bytes: int = 0
     n_retries: int = 0

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+import msgspec
+
 from crescando.common.scopes import subtract
 from crescando.process import earliest
 from crescando.roles.client.queue import RequestQueue
@@ -120,8 +122,7 @@ class _Inquiry:
         return not self.unanswered and (self.is_confirmed or not self.asks_all)
 
 
-@dataclass(frozen=True, slots=True)
-class LostOutcome:
+class LostOutcome(msgspec.Struct, frozen=True):
     """An operation whose outcome no reachable replica will report, and the reason for that conclusion."""
 
     operation: InFlight

@@ -10,6 +10,8 @@ from itertools import repeat
 from operator import attrgetter, itemgetter
 from typing import Any, cast
 
+import msgspec
+
 from crescando.compute.statement.operations import Entry
 from crescando.compute.statement.shape import Shape
 from crescando.engine.atomic_writes import as_executed
@@ -39,8 +41,7 @@ from crescando.roles.storage.validation import Validation
 from crescando.types import ProcessId
 
 
-@dataclass(frozen=True, slots=True)
-class ExplainJob:
+class ExplainJob(msgspec.Struct, frozen=True):
     """A client's request to explain an operation."""
 
     client: ProcessId

@@ -7,7 +7,6 @@ discarded, and the feed then resynchronizes.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any, cast
 
@@ -39,16 +38,14 @@ _NO_PROCESS = ProcessId("", "")
 _NO_EVENTS = (Column(DataType.INT64, np.zeros(0, np.int64)),)
 
 
-@dataclass(frozen=True, slots=True)
-class StartFollowing:
+class StartFollowing(msgspec.Struct, frozen=True):
     """A delivered `Follow`."""
 
     position: int
     follow: Follow
 
 
-@dataclass(frozen=True, slots=True)
-class ReadCut:
+class ReadCut(msgspec.Struct, frozen=True):
     """A delivered `FeedCut`."""
 
     position: int
@@ -59,8 +56,7 @@ class ReadCut:
     cut: FeedCut
 
 
-@dataclass(frozen=True, slots=True)
-class Gap:
+class Gap(msgspec.Struct, frozen=True):
     """The commit of a bulk load, whose changes are not captured."""
 
     position: int
@@ -78,15 +74,14 @@ class _History(msgspec.Struct, array_like=True):
     keeps_all_s: float
 
 
-@dataclass(slots=True)
-class _Followed:
+class _Followed(msgspec.Struct):
     log: ChangeLog
-    leases: dict[bytes, float] = field(default_factory=dict)
+    leases: dict[bytes, float] = msgspec.field(default_factory=dict)
     until_s: float = 0.0
     keeps_all_until_s: float = 0.0
-    readers: dict[ProcessId, tuple[int, float]] = field(default_factory=dict)
+    readers: dict[ProcessId, tuple[int, float]] = msgspec.field(default_factory=dict)
     """The position and time of each session's last cut."""
-    to_signal: dict[ProcessId, None] = field(default_factory=dict)
+    to_signal: dict[ProcessId, None] = msgspec.field(default_factory=dict)
     """The readers to signal at the next change."""
 
     def add_lease(self, lease: bytes, until_s: float, now_s: float) -> None:

@@ -19,7 +19,6 @@ Invariants:
 import math
 from collections import deque
 from collections.abc import Container, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -98,8 +97,7 @@ NO_LEASE = "it holds no lease: no leader backed by a majority has responded rece
 """The reason for refusing reads that bypass the log (INV-11)."""
 
 
-@dataclass(frozen=True, slots=True)
-class _WaitingReads:
+class _WaitingReads(msgspec.Struct, frozen=True):
     """Basic reads that wait, until `deadline_s`, for the log to reach position `floor`."""
 
     client: ProcessId

@@ -25,10 +25,11 @@ These steps are not short, because they grow with the data:
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from functools import partial
 from math import exp, inf
 from typing import cast
+
+import msgspec
 
 from crescando.engine.base import Engine, TidyingEngine
 from crescando.roles.storage.bulk.migration_worker import (
@@ -131,15 +132,14 @@ class MaintenancePacer:
         return self._load * exp((self._active_s - now_s) / ACTIVE_S)
 
 
-@dataclass(slots=True)
-class SizeJob:
+class SizeJob(msgspec.Struct):
     """A client's request for the estimated sizes of key ranges, and the `sizes` found so far."""
 
     client: ProcessId
     request: int
     ranges: Scope
     precedes_split: bool = False
-    sizes: list[tuple[int, int]] = field(default_factory=list)
+    sizes: list[tuple[int, int]] = msgspec.field(default_factory=list)
     _steps: Iterator[None] | None = None
 
     @property
@@ -161,8 +161,7 @@ class SizeJob:
             yield
 
 
-@dataclass(frozen=True, slots=True)
-class MaintenanceWork:
+class MaintenanceWork(msgspec.Struct, frozen=True):
     """One cycle of maintenance, the `turn`-th. Its last step may overrun `target_s`."""
 
     turn: int
@@ -173,7 +172,7 @@ class MaintenanceWork:
     size_requests: tuple[SizeJob, ...] = ()
     digests: tuple[DigestJob, ...] = ()
     samples: tuple[SampleJob, ...] = ()
-    preparations: PreparationWork = field(default_factory=PreparationWork)
+    preparations: PreparationWork = msgspec.field(default_factory=PreparationWork)
     needs_upkeep: bool = False
     vacuum: VacuumJob | None = None
 

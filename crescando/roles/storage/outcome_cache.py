@@ -15,10 +15,10 @@ Invariants:
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from itertools import groupby, pairwise, repeat
 from operator import attrgetter
 
+import msgspec
 import numpy as np
 
 from crescando.compute.statement.operations import Operations
@@ -151,8 +151,7 @@ def _first_number(written: Written) -> int:
     return written.number.item(0)
 
 
-@dataclass(slots=True)
-class OutcomeCache:
+class OutcomeCache(msgspec.Struct):
     """The pending operations and unacknowledged write outcomes of one client.
 
     Attributes
@@ -167,12 +166,12 @@ class OutcomeCache:
         The number up to which the client has every outcome.
     """
 
-    scopes: dict[int, tuple[Scope, bool]] = field(default_factory=dict)
-    written: WriteOutcomes = field(default_factory=WriteOutcomes)
-    failed: dict[int, Failed] = field(default_factory=dict)
-    report_all: set[int] = field(default_factory=set)
+    scopes: dict[int, tuple[Scope, bool]] = msgspec.field(default_factory=dict)
+    written: WriteOutcomes = msgspec.field(default_factory=WriteOutcomes)
+    failed: dict[int, Failed] = msgspec.field(default_factory=dict)
+    report_all: set[int] = msgspec.field(default_factory=set)
     acknowledged: int = 0
-    cancelled: dict[int, None] = field(default_factory=dict)
+    cancelled: dict[int, None] = msgspec.field(default_factory=dict)
     """Cancelled reads that may still be delivered, oldest first."""
 
     def __len__(self) -> int:

@@ -1,7 +1,8 @@
 """The commits that a storage process has received, and the key ranges that they write."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+import msgspec
 
 from crescando.compute.expressions.row_hash import WORD
 from crescando.compute.statement.operations import Entry, Operations
@@ -13,8 +14,7 @@ Footprint = list[tuple[int, KeyRange]]
 """Key ranges, each with its table."""
 
 
-@dataclass(slots=True, eq=False)
-class PendingCommit:
+class PendingCommit(msgspec.Struct, eq=False):
     """A delivered commit.
 
     Attributes

@@ -12,7 +12,6 @@ Invariants:
 """
 
 from collections.abc import Callable, Container, Sequence
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
@@ -34,8 +33,7 @@ A round can become stable because a member failed; a second one makes that failu
 """
 
 
-@dataclass(frozen=True, slots=True)
-class LogConfig:
+class LogConfig(msgspec.Struct, frozen=True):
     """Log all effects of a configuration message at once; queued before the steps that apply them."""
 
     position: int
@@ -48,21 +46,18 @@ class LogConfig:
     message: MessageId | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Checkpoint:
+class Checkpoint(msgspec.Struct, frozen=True):
     """Begin a checkpoint. One that `purges` keeps no file with outdated bytes."""
 
     is_requested: bool = False
     purges: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Trim:
+class Trim(msgspec.Struct, frozen=True):
     """Delete the log before the last checkpoint."""
 
 
-@dataclass(frozen=True, slots=True)
-class Deferred:
+class Deferred(msgspec.Struct, frozen=True):
     """Submit a message once everything queued before it is logged."""
 
     message: msgspec.Struct
@@ -71,8 +66,7 @@ class Deferred:
 JournalStep = LogConfig | Checkpoint | Trim | Deferred
 
 
-@dataclass(frozen=True, slots=True)
-class JournalStatus:
+class JournalStatus(msgspec.Struct, frozen=True):
     """Whether a checkpoint or trim is in progress, whether one is due, and whether the log has grown."""
 
     is_writing: bool = False

@@ -24,9 +24,9 @@ Invariants:
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
 from crescando.common.scopes import covers
@@ -49,8 +49,7 @@ _ENTRIES_PER_COMMIT = 16
 """A run is sought among this many entries of its cycle for each commit that it may have."""
 
 
-@dataclass(slots=True, eq=False)
-class SpeculativeCommit(PendingCommit):
+class SpeculativeCommit(PendingCommit, eq=False):
     """A delivered speculative commit.
 
     Attributes
@@ -188,8 +187,7 @@ def _try(run: _Run, engine: Engine) -> Iterator[tuple[SpeculativeCommit, bool, b
             yield commit, is_dependent, is_rejected
 
 
-@dataclass(slots=True)
-class _Count:
+class _Count(msgspec.Struct):
     """The votes on one commit so far."""
 
     commit: SpeculativeCommit

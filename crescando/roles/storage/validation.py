@@ -9,8 +9,9 @@ another scan, never an abort, so replicas reach the same verdicts however they b
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from itertools import islice
+
+import msgspec
 
 from crescando.compute.expressions.row_hash import WORD
 from crescando.compute.statement.operations import Entry
@@ -46,8 +47,7 @@ def _upcoming(entries: Iterable[Entry | PendingCommit]) -> Iterator[PendingCommi
             return
 
 
-@dataclass(slots=True)
-class Validation:
+class Validation(msgspec.Struct):
     """The commits of one cycle.
 
     Attributes
@@ -57,9 +57,9 @@ class Validation:
     """
 
     ahead: Sequence[Entry | PendingCommit] = ()
-    votes: list[CommitVote] = field(default_factory=list)
+    votes: list[CommitVote] = msgspec.field(default_factory=list)
     run_vote: RunVote | None = None
-    aborted: list[Results] = field(default_factory=list)
+    aborted: list[Results] = msgspec.field(default_factory=list)
     n_commits: int = 0
 
     def resolve(self, entries: Sequence[Entry | PendingCommit], engine: Engine) -> Iterator[list[Entry]]:

@@ -23,6 +23,8 @@ import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+import msgspec
+
 from crescando.common.timers import CheckTimer, recovery_s
 from crescando.routing.store import ReplicaSet
 from crescando.types import ProcessId
@@ -77,8 +79,7 @@ class SuperTiming:
     slow_s: float = 0.06
 
 
-@dataclass(slots=True)
-class Peer:
+class Peer(msgspec.Struct):
     """The detector's state for one process.
 
     Attributes

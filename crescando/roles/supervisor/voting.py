@@ -8,7 +8,6 @@ An accused that only lags is one of them.
 
 import math
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 
 import msgspec
 
@@ -19,8 +18,7 @@ from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
 
 
-@dataclass(slots=True)
-class _Suspicion:
+class _Suspicion(msgspec.Struct):
     """The proceedings against one overdue member."""
 
     inquiry: int  # The number of its latest known inquiry.

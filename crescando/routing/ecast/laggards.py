@@ -7,9 +7,10 @@ The leader only reports lag; the supervisors decide by voting through the log.
 
 import math
 from collections.abc import Container
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any
+
+import msgspec
 
 from crescando.common.timers import CheckTimer, recovery_s
 from crescando.routing.ecast.stability import SendWindow
@@ -25,8 +26,7 @@ PAUSE_S = 1.0
 """A longer interval between checks means that this router was paused; between polls, that it was cut off."""
 
 
-@dataclass(slots=True)
-class _Oldest:
+class _Oldest(msgspec.Struct):
     """A destination's oldest unconfirmed instance, the start of its timeout, and any extension."""
 
     instance: int

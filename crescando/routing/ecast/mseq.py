@@ -18,7 +18,6 @@ itself, so the proposed roster is ignored, and the leader refuses the old proces
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 
 import msgspec
 import numpy as np
@@ -79,8 +78,7 @@ class MessageRun[C: Config](msgspec.Struct, eq=False):
         return None if isinstance(outcome, Refusal) else outcome[0]
 
 
-@dataclass(frozen=True, slots=True)
-class Departure:
+class Departure(msgspec.Struct, frozen=True):
     """The position at which a process ceased to be a member, and its last appended number."""
 
     position: int
@@ -106,8 +104,7 @@ class LearnedBatch[C: Config](msgspec.Struct, eq=False):
     void: set[ProcessId] = set()
 
 
-@dataclass(slots=True)
-class MSeq[C: Config]:
+class MSeq[C: Config](msgspec.Struct):
     """The replicated state of the routers.
 
     Attributes
@@ -128,9 +125,9 @@ class MSeq[C: Config]:
 
     config: C
     position: Position = NO_POSITION
-    learned: dict[ProcessId, int] = field(default_factory=dict)
-    departed: dict[ProcessId, Departure] = field(default_factory=dict)
-    refused: dict[ProcessId, dict[int, str]] = field(default_factory=dict)
+    learned: dict[ProcessId, int] = msgspec.field(default_factory=dict)
+    departed: dict[ProcessId, Departure] = msgspec.field(default_factory=dict)
+    refused: dict[ProcessId, dict[int, str]] = msgspec.field(default_factory=dict)
     roster: Roster | None = None
 
     def learned_of(self, sender: ProcessId) -> int:

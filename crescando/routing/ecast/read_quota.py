@@ -9,14 +9,13 @@ Invariants:
   the totals, or if no client has anything queued.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.types import ProcessId
 
 
-@dataclass(slots=True)
-class _Usage:
+class _Usage(msgspec.Struct):
     """The reads queued for one client."""
 
     n_reads: int = 0

@@ -12,8 +12,9 @@ Invariants:
 - The follower forwards messages as its decoder authorized them, under the authenticated name of their sender.
 """
 
-from dataclasses import dataclass
 from typing import Any, NamedTuple
+
+import msgspec
 
 from crescando.process import Output
 from crescando.routing.ecast.messages import (
@@ -28,8 +29,7 @@ from crescando.routing.ecast.messages import (
 from crescando.types import ProcessId
 
 
-@dataclass(slots=True)
-class _Session:
+class _Session(msgspec.Struct):
     leader: ProcessId
     number: int
     is_established: bool = False  # Whether the leader has replied.

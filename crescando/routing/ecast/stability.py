@@ -16,7 +16,6 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Set
-from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Protocol, runtime_checkable
 
@@ -227,8 +226,7 @@ def _merge_splits(splits: Iterable[RunSplit]) -> tuple[dict[ProcessId, int], dic
     return last, sizes
 
 
-@dataclass(slots=True)
-class Outbox[C: Config]:
+class Outbox[C: Config](msgspec.Struct):
     """The entries that one destination has not confirmed, in log order.
 
     Attributes
@@ -248,7 +246,7 @@ class Outbox[C: Config]:
     """
 
     process: ProcessId
-    entries: deque[WindowEntry[C]] = field(default_factory=deque)
+    entries: deque[WindowEntry[C]] = msgspec.field(default_factory=deque)
     n_bytes: int = 0
     n_sent: int = 0
     previous: int = -1

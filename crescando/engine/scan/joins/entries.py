@@ -3,16 +3,15 @@
 One thread may add entries while others look up keys; see `kept`.
 """
 
-from dataclasses import dataclass, replace
-
+import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.compute.kernels.base import I32, I64
 from crescando.compute.kernels.query_sets import HASH_KEY
 
 
-@dataclass(slots=True)
-class DirectEntries:
+class DirectEntries(msgspec.Struct):
     """One more than the place of each key from `low` on, or 0. The last element stands for all other keys."""
 
     array: I32
@@ -36,8 +35,7 @@ class DirectEntries:
         self.array[keys - self.low] = places + 1
 
 
-@dataclass(slots=True)
-class HashedEntries:
+class HashedEntries(msgspec.Struct):
     """The hash table that `KEPT` searches: rows of a key and its place, which is -1 in a free slot."""
 
     array: I64

@@ -17,10 +17,10 @@ Benchmark for the threshold: ``bench-joins``.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import ref
 
+import msgspec
 import numpy as np
 
 from crescando.common.lazy import lazy_import
@@ -77,8 +77,7 @@ class _Covered(NamedTuple):
     n_dead: int = 0
 
 
-@dataclass(slots=True)
-class KeptIndex:
+class KeptIndex(msgspec.Struct):
     """An index on some columns. A segment is known by its `Zones`, which are replaced when rows move."""
 
     columns: tuple[int, ...]

@@ -5,9 +5,9 @@ avoids listing every matching row.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -23,8 +23,7 @@ OPERATIONS_MAX = 256
 """The most operations whose bitmaps are held at once."""
 
 
-@dataclass(slots=True)
-class Bitmaps:
+class Bitmaps(msgspec.Struct):
     """For each of some operations, the rows on which its predicate is TRUE, and their number."""
 
     operations: I64

@@ -10,8 +10,8 @@ Benchmark for the threshold: ``bench-shared``.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 
+import msgspec
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64
@@ -29,8 +29,7 @@ VARIANTS_MAX = 16
 """The most variants for which this access path is used; above it, `Matcher` takes another path or none."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Variant:
+class _Variant(msgspec.Struct, frozen=True):
     """The operations whose expression has the same constants, and the index of their comparisons."""
 
     operations: I64

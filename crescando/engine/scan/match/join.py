@@ -10,9 +10,9 @@ Benchmarks for the thresholds: ``bench-engine`` and ``bench-shared``.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -136,8 +136,7 @@ class ColumnJoin:
         return self._composite.probe(keys)
 
 
-@dataclass(frozen=True, slots=True)
-class ColumnIndex:
+class ColumnIndex(msgspec.Struct, frozen=True):
     """An index of one column's constants; its keys are string ranks if `is_ranked`, else `value_keys`."""
 
     index: Index

@@ -11,11 +11,12 @@ Benchmarks for the thresholds: ``bench-engine``, ``bench-shared`` and ``bench-ap
 
 from collections.abc import Iterator, Sequence
 from copy import copy
-from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
@@ -78,8 +79,7 @@ save at most a fifth.
 Path = ColumnPath | CompositePath | ComputedPath
 
 
-@dataclass(slots=True)
-class Matched:
+class Matched(msgspec.Struct):
     """A chunk of matching (row, operation) pairs, as parallel arrays.
 
     Attributes

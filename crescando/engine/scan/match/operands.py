@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -58,8 +59,7 @@ class ColumnOperand(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class BoundTerm:
+class BoundTerm(msgspec.Struct, frozen=True):
     """An expression with the constants of one operation."""
 
     term: Term
@@ -98,8 +98,7 @@ class SharedSource(GatherSource):
         return gather(self.source, column_id, rows) if column_id >= 0 else self.column(column_id).take(rows)
 
 
-@dataclass(frozen=True, slots=True)
-class StoredColumn:
+class StoredColumn(msgspec.Struct, frozen=True):
     """A column in its stored encoding."""
 
     column: int
@@ -147,8 +146,7 @@ class DomainLookup:
         ), None
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class ComputedValue:
+class ComputedValue(msgspec.Struct, frozen=True, eq=False):
     """The value of an expression of any type but strings."""
 
     bound: BoundTerm
@@ -159,8 +157,7 @@ class ComputedValue:
         return encoded_value(value), _failing(value)
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class ComputedString:
+class ComputedString(msgspec.Struct, frozen=True, eq=False):
     """A string expression as its code in the dictionary of all operations' constants, or -1.
 
     If `is_ordered`, it is its order key there instead; see `Dictionary.order_keys_of`.
@@ -191,8 +188,7 @@ class ComputedString:
         return Value(DataType.INT32, keys.take(index).astype(np.int32), value.valid, value.error)
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class TruthOperand:
+class TruthOperand(msgspec.Struct, frozen=True, eq=False):
     """A predicate, or its negation, as a column that is NULL except where that is TRUE."""
 
     bound: BoundTerm
@@ -207,8 +203,7 @@ class TruthOperand:
         return (bits, 0, 1, bits, 0), _failing(value)
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Patterns:
+class Patterns(msgspec.Struct, frozen=True, eq=False):
     """One word of the final states of automata on a string expression; NULL where the string is."""
 
     bound: BoundTerm
@@ -225,8 +220,7 @@ class Patterns:
         return (finals[self.word].view(np.int32), 0, 1, valid, 0), _failing(value)
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Sum:
+class Sum(msgspec.Struct, frozen=True, eq=False):
     """A sum of columns (by id) and integer expressions, each with whether it is subtracted.
 
     Rows on which an addend's magnitude reaches `bound` are doubtful; see `ADDENDS_MAX`.

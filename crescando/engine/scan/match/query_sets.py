@@ -8,9 +8,9 @@ Benchmark for the thresholds: ``bench-shared``.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import partial
 
+import msgspec
 import numpy as np
 
 from crescando.compute import kernels
@@ -56,8 +56,7 @@ _BYTES: dict[type, float] = {
 """The bytes per row of each kind of derived operand."""
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
+class Choice(msgspec.Struct, frozen=True):
     """How a shape is matched: the conjuncts in its program, those left to check on pairs, and the cost."""
 
     strategies: list[tuple[Term, Strategy]]
@@ -65,8 +64,7 @@ class Choice:
     cost: float
 
 
-@dataclass(frozen=True, slots=True)
-class Doubtful:
+class Doubtful(msgspec.Struct, frozen=True):
     """Rows on which some operations may hit an ERROR. Their bitmaps omit these, and a `Matcher` decides."""
 
     operations: I64

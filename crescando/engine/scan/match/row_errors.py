@@ -5,10 +5,11 @@ NULL, which occurs in rejected keys, sorts first; NaN sorts last; strings sort b
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
 from typing import Any
 
+import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.compute.columns.sort_keys import I64, float_keys
 from crescando.compute.expressions.values import Errors, Value
@@ -16,8 +17,7 @@ from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.shape import Scalar
 
 
-@dataclass(frozen=True, slots=True)
-class RowFailure:
+class RowFailure(msgspec.Struct, frozen=True):
     """One failed row. `rank` sorts by key and then by cause."""
 
     rank: tuple[Any, ...]

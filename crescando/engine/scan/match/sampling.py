@@ -9,9 +9,9 @@ Benchmarks for the thresholds: ``bench-application``, ``bench-history`` and ``be
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, order_keys
@@ -39,18 +39,17 @@ STALE_SHARE = 1 / 16
 """The share of rows that may be added, changed or removed before the statistics are collected again."""
 
 
-@dataclass(slots=True)
-class Statistics:
+class Statistics(msgspec.Struct):
     """What samples have shown of a table with `n_stored` rows. It references no row or dictionary."""
 
     n_stored: int
     n_samples: int = 0
-    ordered: dict[tuple[int, bool], list[int]] = field(default_factory=dict)
-    frequencies: dict[int, Counter[int]] = field(default_factory=dict)
-    peaks: dict[int, float] = field(default_factory=dict)
-    columns: dict[int, tuple[int, Value]] = field(default_factory=dict)
+    ordered: dict[tuple[int, bool], list[int]] = msgspec.field(default_factory=dict)
+    frequencies: dict[int, Counter[int]] = msgspec.field(default_factory=dict)
+    peaks: dict[int, float] = msgspec.field(default_factory=dict)
+    columns: dict[int, tuple[int, Value]] = msgspec.field(default_factory=dict)
     """The sampled values without their dictionary, each after the number of strings that they need."""
-    clustered: dict[int, bool] = field(default_factory=dict)
+    clustered: dict[int, bool] = msgspec.field(default_factory=dict)
 
     def still_describe(self, n_stored: int) -> bool:
         """Whether the sample of a later snapshot can adopt them."""

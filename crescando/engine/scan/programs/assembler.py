@@ -8,10 +8,10 @@ Benchmark for the threshold: ``bench-dashboards``.
 """
 
 from collections.abc import Callable, Hashable, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
 from crescando.compute import kernels
@@ -75,8 +75,7 @@ def _interval(low: int, high: int) -> Slots:
     return Slots(2, lambda _: (low, high))
 
 
-@dataclass(slots=True)
-class _Node:
+class _Node(msgspec.Struct):
     operation: int
     level: int
     inputs: tuple[int, ...] = ()

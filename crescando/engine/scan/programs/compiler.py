@@ -4,10 +4,10 @@ Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
 from crescando.compute import kernels
@@ -69,14 +69,13 @@ class Outline(NamedTuple):
     has_whole_groups: HasWholeGroups
 
 
-@dataclass(slots=True)
-class _Input:
+class _Input(msgspec.Struct):
     """A scan under construction."""
 
     translator: OperandEmitter
     relation: Relation
     source: StoredTable | HeldGroups | HeldRows
-    tests: list[Slots] = field(default_factory=list)
+    tests: list[Slots] = msgspec.field(default_factory=list)
 
     def keep(self, conjuncts: Iterable[Term | None]) -> None:
         self.translator.keep([each for each in conjuncts if each is not None])

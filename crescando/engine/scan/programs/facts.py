@@ -1,7 +1,8 @@
 """What the executions of a shape have learned about its data, and the ways to abandon a program."""
 
 from collections import Counter
-from dataclasses import dataclass, field
+
+import msgspec
 
 from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.compute.statement.relations import NO_JOINS
@@ -38,8 +39,7 @@ class OutdatedError(Exception):
     """An assumption of the program does not hold. `Facts` has been corrected, so compile it again."""
 
 
-@dataclass(slots=True)
-class Facts:
+class Facts(msgspec.Struct):
     """The exceptions to the assumptions that the compiler makes by default.
 
     Attributes
@@ -82,27 +82,27 @@ class Facts:
         The joined relations whose keys span too many values to address the sets of a team's members.
     """
 
-    varying: set[int] = field(default_factory=set)
-    differing: set[int] = field(default_factory=set)
-    bounds: dict[Term, tuple[int, int]] = field(default_factory=dict)
-    scales: dict[Term, int] = field(default_factory=dict)
-    nullable: set[Term] = field(default_factory=set)
-    failing: set[Term] = field(default_factory=set)
-    irregular: set[Term] = field(default_factory=set)
-    split: set[Term] = field(default_factory=set)
-    shares: dict[int, float] = field(default_factory=dict)
-    duplicated: set[int] = field(default_factory=set)
-    unindexed: set[int] = field(default_factory=set)
-    inexact: set[int] = field(default_factory=set)
-    large_memos: Counter[Term] = field(default_factory=Counter)
-    skipped: set[tuple[int, int]] = field(default_factory=set)
-    dense: set[Term] = field(default_factory=set)
+    varying: set[int] = msgspec.field(default_factory=set)
+    differing: set[int] = msgspec.field(default_factory=set)
+    bounds: dict[Term, tuple[int, int]] = msgspec.field(default_factory=dict)
+    scales: dict[Term, int] = msgspec.field(default_factory=dict)
+    nullable: set[Term] = msgspec.field(default_factory=set)
+    failing: set[Term] = msgspec.field(default_factory=set)
+    irregular: set[Term] = msgspec.field(default_factory=set)
+    split: set[Term] = msgspec.field(default_factory=set)
+    shares: dict[int, float] = msgspec.field(default_factory=dict)
+    duplicated: set[int] = msgspec.field(default_factory=set)
+    unindexed: set[int] = msgspec.field(default_factory=set)
+    inexact: set[int] = msgspec.field(default_factory=set)
+    large_memos: Counter[Term] = msgspec.field(default_factory=Counter)
+    skipped: set[tuple[int, int]] = msgspec.field(default_factory=set)
+    dense: set[Term] = msgspec.field(default_factory=set)
     is_refreshed: bool = False
     has_slow_calls: bool = False
     has_many_candidates: bool = False
     has_better_later_rows: bool = False
     peak_bytes: int = 0
-    sparse: set[int] = field(default_factory=set)
+    sparse: set[int] = msgspec.field(default_factory=set)
 
 
 def with_room(low: int, high: int) -> tuple[int, int]:

@@ -1,7 +1,6 @@
 """A compiled read: its scans in their order, and the guards that are checked before they begin."""
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -40,8 +39,7 @@ class ScanStage(NamedTuple):
     is_stored: bool
 
 
-@dataclass(slots=True)
-class Program:
+class Program(msgspec.Struct):
     """The code of a shape, for the executions that it `accepts`."""
 
     preparations: list[Preparation]

@@ -4,9 +4,9 @@ Benchmarks for the thresholds: ``bench-dashboards`` and ``bench-joins``.
 """
 
 from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+import msgspec
 import numpy as np
 
 from crescando.compute import kernels
@@ -39,8 +39,7 @@ Subject = str | tuple[Term, ...]
 """The name of what an instruction reads, or the expressions that it evaluates. Only listings use it."""
 
 
-@dataclass(slots=True)
-class ScanOutput:
+class ScanOutput(msgspec.Struct):
     """What a scan leaves in its regions.
 
     Attributes
@@ -56,18 +55,17 @@ class ScanOutput:
     """
 
     n_keys: int = 0
-    initial_group: list[int] = field(default_factory=list)
+    initial_group: list[int] = msgspec.field(default_factory=list)
     n_regions: int = ops.LISTS
     row_words: int = 0
     tile_rows: int = 0
     is_backward: bool = False
     is_divisible: bool = True
     rows_have_groups: bool = False
-    when_full: dict[int, Callable[[ProgramScan], bool]] = field(default_factory=dict)
+    when_full: dict[int, Callable[[ProgramScan], bool]] = msgspec.field(default_factory=dict)
 
 
-@dataclass(slots=True, eq=False)
-class Code:
+class Code(msgspec.Struct, eq=False):
     """An assembled scan. `slots` yields its arguments; `handlers` and `subjects` are by position."""
 
     template: I64

@@ -14,10 +14,10 @@ Benchmark for the thresholds: ``bench-shared``.
 """
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
 from functools import cached_property, partial
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.expressions.batches import bounded_batches

@@ -12,10 +12,10 @@ Benchmarks for the thresholds: ``bench-shared`` and ``bench-engine``.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, pairwise
 
+import msgspec
 import numpy as np
 
 from crescando.compute import kernels
@@ -48,8 +48,7 @@ _KERNEL_ROWS = 128
 """NumPy indexing copies fewer rows than this faster than a kernel call."""
 
 
-@dataclass(slots=True)
-class _RowChunk:
+class _RowChunk(msgspec.Struct):
     """Some result rows, as parallel arrays.
 
     Attributes

@@ -12,10 +12,10 @@ Benchmark for the thresholds: ``bench-engine``.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -54,8 +54,7 @@ _UNLIMITED = 1 << 40
 _SUM_MAX = float(1 << 62)
 
 
-@dataclass(slots=True)
-class Versions:
+class Versions(msgspec.Struct):
     """A column's value after each write of some runs.
 
     `value` is defined only where `touched`: from the run's first write to this column onwards.
@@ -65,8 +64,7 @@ class Versions:
     touched: Mask
 
 
-@dataclass(slots=True)
-class WriteRuns:
+class WriteRuns(msgspec.Struct):
     """One run of writes for each of some row images, laid end to end.
 
     Attributes
@@ -81,7 +79,7 @@ class WriteRuns:
     first: I64
     last: I64
     writes: RowEvents
-    columns: dict[int, Versions] = field(default_factory=dict)
+    columns: dict[int, Versions] = msgspec.field(default_factory=dict)
 
     def column_at(self, version: I64, columns: Callable[[int], Value], column_id: int) -> Value:
         """Return a column of some row versions.

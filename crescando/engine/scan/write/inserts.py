@@ -8,10 +8,10 @@ Benchmarks for the thresholds: ``bench-application`` and ``bench-engine``.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -56,8 +56,7 @@ _SEPARATE_ROWS_MIN = 512
 """From this many rows per operation on average, strings are interned per operation, which avoids a copy."""
 
 
-@dataclass(slots=True)
-class InsertRows:
+class InsertRows(msgspec.Struct):
     """The rows of one group of inserts or upserts, as parallel arrays.
 
     Attributes

@@ -10,9 +10,9 @@ sorts events by image and then by time, so that one binary search finds an image
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import cached_property
 
+import msgspec
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64
@@ -24,8 +24,7 @@ EventPart = tuple[I64, I64, int, I64, Errors | None]
 """The unsorted events of one group: images, times, the group's index, items and error causes."""
 
 
-@dataclass(frozen=True, slots=True)
-class RowEvents:
+class RowEvents(msgspec.Struct, frozen=True):
     """Matches of operations with row images, as parallel arrays sorted by image and time.
 
     Attributes

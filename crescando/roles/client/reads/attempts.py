@@ -14,7 +14,6 @@ Invariants:
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
@@ -90,12 +89,11 @@ class ReadAttempt(msgspec.Struct, frozen=True):
     """Basic reads: for each read, the key ranges that this process must answer."""
 
 
-@dataclass(slots=True)
-class FlushResult:
+class FlushResult(msgspec.Struct):
     """The result of a flush: messages to send, and reads that have failed for good."""
 
-    send: list[tuple[ProcessId, Any]] = field(default_factory=list)
-    failed: list[Completion] = field(default_factory=list)
+    send: list[tuple[ProcessId, Any]] = msgspec.field(default_factory=list)
+    failed: list[Completion] = msgspec.field(default_factory=list)
 
 
 class RetryingReader(ABC):

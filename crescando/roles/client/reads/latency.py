@@ -5,7 +5,7 @@ the mean plus four deviations, and doubles on expiry until the next sample (Jaco
 Partridge 1987, §5).
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from crescando.types import ProcessId
 
@@ -34,8 +34,7 @@ arrives.
 """
 
 
-@dataclass(slots=True)
-class _ReplicaStats:
+class _ReplicaStats(msgspec.Struct):
     mean_s: float = 0.0
     last_result_s: float = 0.0
     avoid_s: float = AVOID_S

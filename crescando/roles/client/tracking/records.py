@@ -5,7 +5,6 @@ possible, and their results are reported in batches too.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Literal
 
@@ -68,8 +67,7 @@ def one_by_one(events: Iterable[ClientEvent]) -> Iterator[Completion]:
                 yield Completion(token, outcome=outcome)
 
 
-@dataclass(slots=True, eq=False)
-class WriteBarrier:
+class WriteBarrier(msgspec.Struct, eq=False):
     """The session's last write before some snapshot or basic reads, which they must see.
 
     `written` is that write's message number: 0 if there is no such write, and None while it is still queued.

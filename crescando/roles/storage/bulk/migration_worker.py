@@ -16,9 +16,10 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeGuard, cast
+
+import msgspec
 
 from crescando.common.scopes import common, covers, cut, merged, subtract
 from crescando.compute.statement.load_steps import LoadStep
@@ -57,8 +58,7 @@ REPLAY_ENTRIES = 16
 """Limit on the entries in a replayed batch, which keeps the step short."""
 
 
-@dataclass(frozen=True, slots=True)
-class TableChange:
+class TableChange(msgspec.Struct, frozen=True):
     """A table before and after a configuration message; None where it does not exist."""
 
     before: TableSchema | None
@@ -75,8 +75,7 @@ class TableChange:
             engine.alter_table(self.after)
 
 
-@dataclass(frozen=True, slots=True)
-class SetRanges:
+class SetRanges(msgspec.Struct, frozen=True):
     """Set the engine's key ranges after a ring change, and delete the rows outside them.
 
     Attributes
@@ -97,8 +96,7 @@ class SetRanges:
     is_first: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class OpenShadow:
+class OpenShadow(msgspec.Struct, frozen=True):
     """Open a shadow engine for the `missing` ranges of an incoming transfer, at log position `at`."""
 
     transfer_id: TransferId
@@ -109,8 +107,7 @@ class OpenShadow:
     tables: Sequence[TableSchema] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class TakeSnapshot:
+class TakeSnapshot(msgspec.Struct, frozen=True):
     """Take the range snapshot for an outgoing transfer, at log position `at`."""
 
     transfer_id: TransferId
@@ -118,20 +115,17 @@ class TakeSnapshot:
     at: int
 
 
-@dataclass(frozen=True, slots=True)
-class EndTransfer:
+class EndTransfer(msgspec.Struct, frozen=True):
     """Release the snapshot or shadow engine of a completed or dropped transfer. Adopted rows stay."""
 
     transfer_id: TransferId
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseFormerRows:
+class ReleaseFormerRows(msgspec.Struct, frozen=True):
     """Free the rows from before a restart, since no transfer is going to use them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Reclaim:
+class Reclaim(msgspec.Struct, frozen=True):
     """Free the strings that aborted transfers and former rows have left in the main engine."""
 
 
@@ -139,8 +133,7 @@ Barrier = TableChange | SetRanges | OpenShadow | TakeSnapshot | EndTransfer | Re
 """A change to the engine that runs between two operations, at its log position."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExportChunks:
+class ExportChunks(msgspec.Struct, frozen=True):
     """Export a snapshot's chunks from index `first` on, until they reach `bytes_max`."""
 
     transfer_id: TransferId
@@ -149,8 +142,7 @@ class ExportChunks:
     held: BucketSums | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class ImportChunks:
+class ImportChunks(msgspec.Struct, frozen=True):
     """Import chunks into a shadow engine; `late` are load chunks that the sender's snapshot lacked."""
 
     transfer_id: TransferId
@@ -159,8 +151,7 @@ class ImportChunks:
     late: tuple[LoadStep, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotTaken:
+class SnapshotTaken(msgspec.Struct, frozen=True):
     """The size of a range snapshot, which contains all writes before log position `at`."""
 
     transfer_id: TransferId
@@ -170,8 +161,7 @@ class SnapshotTaken:
     n_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class ExportedChunks:
+class ExportedChunks(msgspec.Struct, frozen=True):
     """The result of `ExportChunks`."""
 
     transfer_id: TransferId
@@ -179,8 +169,7 @@ class ExportedChunks:
     chunks: tuple[Chunk, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ShadowState:
+class ShadowState(msgspec.Struct, frozen=True):
     """The progress of an incoming transfer.
 
     Attributes
@@ -206,8 +195,7 @@ class ShadowState:
     """Those of its former rows, once they are known."""
 
 
-@dataclass(frozen=True, slots=True)
-class TransferResult:
+class TransferResult(msgspec.Struct, frozen=True):
     """The result of one cycle's work on transfers.
 
     Attributes
@@ -230,8 +218,7 @@ class TransferResult:
     n_bytes: int = 0
 
 
-@dataclass(slots=True)
-class _ReplayEntry:
+class _ReplayEntry(msgspec.Struct):
     """An entry of a replay log: writes that were executed together, or a change of tables or ranges."""
 
     work: tuple[Entry, ...] | TableChange | SetRanges
@@ -239,20 +226,19 @@ class _ReplayEntry:
     n_bytes: int = 0
 
 
-@dataclass(slots=True)
-class _Shadow:
+class _Shadow(msgspec.Struct):
     """The shadow engine, replay log and pending chunks of one incoming transfer."""
 
     scope: Scope
     missing: Scope
     engine: Engine | None
     """None after adoption, or if no shadow engine was opened."""
-    tables: dict[int, TableSchema] = field(default_factory=dict)
+    tables: dict[int, TableSchema] = msgspec.field(default_factory=dict)
     """The schemas of its chunks."""
-    log: deque[_ReplayEntry] = field(default_factory=deque)
+    log: deque[_ReplayEntry] = msgspec.field(default_factory=deque)
     log_bytes: int = 0
-    chunks: deque[Chunk] = field(default_factory=deque)
-    late: deque[LoadStep] = field(default_factory=deque)
+    chunks: deque[Chunk] = msgspec.field(default_factory=deque)
+    late: deque[LoadStep] = msgspec.field(default_factory=deque)
     has_all_chunks: bool = False
     n_imported: int = 0
     n_rows: int = 0

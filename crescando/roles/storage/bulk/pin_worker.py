@@ -20,9 +20,10 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+
+import msgspec
 
 from crescando.catalog.hidden import without_hidden_columns
 from crescando.common.lazy import lazy_import
@@ -87,8 +88,7 @@ class StreamedTables(PinnedTables, Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class TakePin:
+class TakePin(msgspec.Struct, frozen=True):
     """Pin tables at log position `at`, where this process owns the ranges `owned`.
 
     The pin is refused if existing pins already retain more than `bytes_max`. With `staged`, a load's id,
@@ -105,8 +105,7 @@ class TakePin:
     is_paged: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class FetchJob:
+class FetchJob(msgspec.Struct, frozen=True):
     """A client's request for a page of a pinned table, with its decoded shape and parameters."""
 
     client: ProcessId
@@ -116,8 +115,7 @@ class FetchJob:
     parameters: tuple[object, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class PinResult:
+class PinResult(msgspec.Struct, frozen=True):
     """The result of one cycle's work on pins.
 
     Attributes
@@ -428,8 +426,7 @@ class PinWorker:
         return sum(read.n_bytes for read in self._reads.values())
 
 
-@dataclass(slots=True)
-class PinWork:
+class PinWork(msgspec.Struct):
     """A cycle's work on pins: releases, ordinary reads, then fetches for at most `target_s`.
 
     Attributes
@@ -442,7 +439,7 @@ class PinWork:
         The arguments of `PinWorker.narrow` and `PinWorker.let_yield`.
     """
 
-    worker: PinWorker = field(default_factory=PinWorker)
+    worker: PinWorker = msgspec.field(default_factory=PinWorker)
     ends: tuple[PinId, ...] = ()
     fetches: tuple[FetchJob, ...] = ()
     target_s: float = 0.0

@@ -24,7 +24,6 @@ then has a whole lease, in which the client can rejoin under a new identity and 
 
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
@@ -90,8 +89,7 @@ READING_S = 5.0
 """A client counts as reading a pin until its connection has reported no progress for this long."""
 
 
-@dataclass(slots=True)
-class _Pin:
+class _Pin(msgspec.Struct):
     """A pin that has been delivered and has not ended.
 
     Attributes
@@ -120,10 +118,10 @@ class _Pin:
     avoided: tuple[int, ...]
     is_transactional: bool
     is_yielding: bool = False
-    keepers: set[ProcessId] = field(default_factory=set)
-    disconnected: set[ProcessId] = field(default_factory=set)
+    keepers: set[ProcessId] = msgspec.field(default_factory=set)
+    disconnected: set[ProcessId] = msgspec.field(default_factory=set)
     holding: PinHolding | None = None
-    waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
+    waiting: list[tuple[ProcessId, int, PinCommand]] = msgspec.field(default_factory=list)
     routing_state: bytes = b""
     may_stream: bool = False
     is_streamed: bool = False

@@ -1,8 +1,9 @@
 """The scan thread's side of large writes: estimates them, and advances their branches within the memory."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from crescando.compute import guard
 from crescando.compute.statement.shape import CopyShape, MergeShape
@@ -27,8 +28,7 @@ UNCHECKED_BYTES = 1 << 20
 _KINDS: dict[type, str] = {CopyShape: "column change", MergeShape: "merge"}
 
 
-@dataclass(slots=True)
-class EstimateJob:
+class EstimateJob(msgspec.Struct):
     """A client's request for the `n_rows` that a write matches."""
 
     client: ProcessId
@@ -196,8 +196,7 @@ def _exceeds(n_bytes: int, room: int | None) -> bool:
     return room is not None and n_bytes > room
 
 
-@dataclass(frozen=True, slots=True)
-class PreparationWork:
+class PreparationWork(msgspec.Struct, frozen=True):
     """The part of a cycle of maintenance that concerns large writes."""
 
     estimates: Sequence[EstimateJob] = ()

@@ -12,7 +12,6 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -44,8 +43,7 @@ REQUESTS_MAX = 4_096
 CYCLE_ESTIMATES = 64
 
 
-@dataclass(slots=True)
-class _Preparation:
+class _Preparation(msgspec.Struct):
     job: PreparationJob
     table: int
     turn: int | None

@@ -16,8 +16,9 @@ Invariants:
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from crescando.common.lazy import lazy_import
 from crescando.common.scopes import common
@@ -91,8 +92,7 @@ Attempt = tuple[int, int]
 """A partition number and an attempt number."""
 
 
-@dataclass(slots=True)
-class _Buffered:
+class _Buffered(msgspec.Struct):
     """A chunk's data, buffered until `until_s`."""
 
     payload: bytes
@@ -100,8 +100,7 @@ class _Buffered:
     is_ordered: bool = False
 
 
-@dataclass(slots=True, eq=False)
-class _OrderedChunk:
+class _OrderedChunk(msgspec.Struct, eq=False):
     """The log entry of a chunk."""
 
     chunk: ChunkEntry
@@ -111,17 +110,16 @@ class _OrderedChunk:
     scope: Scope
 
 
-@dataclass(slots=True, eq=False)
-class _MissingChunk:
+class _MissingChunk(msgspec.Struct, eq=False):
     """The fetch of missing chunk data: the log entries that need it, and the sources left in this round."""
 
     orders: list[_OrderedChunk]
     sources: deque[ProcessId]
     source: ProcessId | None = None
     retry_at_s: float = 0.0
-    awaited: set[ProcessId] = field(default_factory=set)
+    awaited: set[ProcessId] = msgspec.field(default_factory=set)
     """The sources that have not answered a request on their current connection, and so get no other."""
-    declined: set[ProcessId] = field(default_factory=set)
+    declined: set[ProcessId] = msgspec.field(default_factory=set)
     n_failed_rounds: int = 0
     """The number of rounds in which every source replied that it lacks the data."""
 

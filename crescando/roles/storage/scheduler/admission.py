@@ -13,7 +13,6 @@ Invariants:
 
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, TypeVar, cast
 
@@ -99,12 +98,11 @@ class AtomicWork[C](msgspec.Struct, eq=False, gc=False):
 QueueItem = OperationBatch | AtomicWork[C]
 
 
-@dataclass(slots=True, eq=False)
-class _ClientReads:
+class _ClientReads(msgspec.Struct, eq=False):
     """The queued reads of one client between two writes, by shape."""
 
     client: ProcessId
-    by_shape: dict[int, deque[OperationBatch]] = field(default_factory=dict)
+    by_shape: dict[int, deque[OperationBatch]] = msgspec.field(default_factory=dict)
     n: int = 0
     is_bulk: bool = False
     """Whether more than `INTERACTIVE_READS` were queued at once; a flood's tail thus stays bulk."""
@@ -115,17 +113,15 @@ class _ClientReads:
         self.is_bulk = self.is_bulk or self.n > INTERACTIVE_READS
 
 
-@dataclass(slots=True)
-class _Section[C]:
+class _Section[C](msgspec.Struct):
     """A section of the queue: reads with no write between them, then work that must stay in log order."""
 
-    queues: dict[ProcessId, _ClientReads] = field(default_factory=dict)
-    turns: deque[_ClientReads] = field(default_factory=deque)
-    ordered: deque[QueueItem[C]] = field(default_factory=deque)
+    queues: dict[ProcessId, _ClientReads] = msgspec.field(default_factory=dict)
+    turns: deque[_ClientReads] = msgspec.field(default_factory=deque)
+    ordered: deque[QueueItem[C]] = msgspec.field(default_factory=deque)
 
 
-@dataclass(slots=True)
-class Admitted[C]:
+class Admitted[C](msgspec.Struct):
     """The work of one cycle.
 
     Attributes
@@ -139,8 +135,8 @@ class Admitted[C]:
     """
 
     budget: CycleBudget
-    steps: list[list[Entry] | C] = field(default_factory=list)
-    written_bytes: list[int] = field(default_factory=list)
+    steps: list[list[Entry] | C] = msgspec.field(default_factory=list)
+    written_bytes: list[int] = msgspec.field(default_factory=list)
     upto: int = -1
     n_bytes: int = 0
 

@@ -12,8 +12,9 @@ admitted. Estimates affect when an operation runs, never its result.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from weakref import WeakValueDictionary
+
+import msgspec
 
 from crescando.compute.statement.operations import Operations
 from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape
@@ -131,8 +132,7 @@ class ScanCost:
         return min(max((high_s - low_s) / (high - low), EACH_S_MIN * weight / work_s), took_s / work_s)
 
 
-@dataclass(slots=True, eq=False)
-class ShapeCost:
+class ShapeCost(msgspec.Struct, eq=False):
     """The estimates for one shape."""
 
     shape: Shape

@@ -1,7 +1,6 @@
 """Cache decoded shapes, and decode long runs of one shape into columns, for `deliveries`."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 
 import msgspec
 import numpy as np
@@ -15,8 +14,7 @@ from crescando.schema import DataType
 from crescando.types import MessageKind
 
 
-@dataclass(frozen=True, slots=True)
-class DecodedShape:
+class DecodedShape(msgspec.Struct, frozen=True):
     """A decoded shape; `layout` has its parameter types if they can be decoded into columns, else None."""
 
     shape: Shape

@@ -19,8 +19,9 @@ Benchmark for the thresholds: ``bench-shared``.
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
 from itertools import count
+
+import msgspec
 
 from crescando.engine.base import DeferredScan, Lane, Results
 from crescando.types import ProcessId
@@ -49,8 +50,7 @@ each has thousands of reads or written rows, and each may retain its own copy of
 """
 
 
-@dataclass(slots=True)
-class SliceResult:
+class SliceResult(msgspec.Struct):
     """The result of a slice; `took_s` is assumed if the driver has no clock."""
 
     scan: DeferredScan
@@ -58,8 +58,7 @@ class SliceResult:
     took_s: float
 
 
-@dataclass(slots=True)
-class Slice:
+class Slice(msgspec.Struct):
     """Work for the driver: resume a scan that has had `served_s` so far.
 
     It lasts up to `TURN_S` if `others_wait`, and otherwise up to `SLICE_S`.
@@ -96,8 +95,7 @@ class Slice:
         return SliceResult(self.scan, results, now_s() - begin_s)
 
 
-@dataclass(slots=True, eq=False)
-class _Tracked:
+class _Tracked(msgspec.Struct, eq=False):
     """A scan with the reads and bytes that are counted for it, and the time that it has had."""
 
     scan: DeferredScan

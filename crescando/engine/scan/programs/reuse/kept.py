@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Hashable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
 
 from crescando.engine.memory import Pool
 
@@ -50,8 +51,7 @@ class Coverage(NamedTuple):
     edges: ZoneSet
 
 
-@dataclass(slots=True, eq=False)
-class KeptTotal:
+class KeptTotal(msgspec.Struct, eq=False):
     """The merged runs of a rounded period.
 
     `proven` is its coverage in the latest basis that has used it. `debt` is the work that executions have
@@ -65,8 +65,7 @@ class KeptTotal:
     debt: int = 0
 
 
-@dataclass(slots=True, eq=False)
-class Question:
+class Question(msgspec.Struct, eq=False):
     """The results of a question, and what `refresh` has learned about it. Collections are replaced whole.
 
     Attributes
@@ -87,7 +86,7 @@ class Question:
 
     tables: frozenset[int]
     runs: tuple[KeptRun, ...] = ()
-    totals: dict[Bounds, KeptTotal] = field(default_factory=dict)
+    totals: dict[Bounds, KeptTotal] = msgspec.field(default_factory=dict)
     asked: tuple[Bounds, ...] = ()
     computation: Computation | None = None
     quiet_since: Basis | None = None
