@@ -2,12 +2,14 @@
 
 import threading
 import time
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
 from crescando.composition import readers
 from crescando.composition.backend.driver import ClientDriver
+from crescando.engine.scan.programs.batches import advance
 from tests.compute.compiled import using
 
 WAIT_S = 20
@@ -34,12 +36,17 @@ QUERIES = {
 }
 
 
+def replace_advance(monkeypatch, function):
+    """Replace `advance` for these scans only, and not for those from the log."""
+    monkeypatch.setattr(readers, "batches", SimpleNamespace(advance=function))
+
+
 class Scans:
     """Counts the reads that are answered without the log. While `is_held`, none makes progress."""
 
     def __init__(self, monkeypatch):
         self.n_answered, self.is_held, self.has_held = 0, False, threading.Event()
-        advance, outcome = readers.advance, readers._outcome
+        outcome = readers._outcome
 
         def held(executions, *arguments):
             if not self.is_held:
@@ -52,7 +59,7 @@ class Scans:
             self.n_answered += 1
             return outcome(*arguments)
 
-        monkeypatch.setattr(readers, "advance", held)
+        replace_advance(monkeypatch, held)
         monkeypatch.setattr(readers, "_outcome", counted)
 
     def warm(self, run):

@@ -4,6 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,13 +14,21 @@ from crescando.composition.sole_replica import CYCLES_MAX, SoleReplica
 from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import ScanEngine
 from crescando.engine.scan.program_reads import ProgramBatch
-from crescando.errors import DeadlineError, OperationError, ReadFailedError, StatementError
+from crescando.errors import (
+    DeadlineError,
+    OperationError,
+    QueryMemoryError,
+    ReadCancelledError,
+    ReadFailedError,
+    StatementError,
+)
+from crescando.query.execute.plans import DirectReads
 from crescando.roles.storage import maintenance
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleWork
 from crescando.roles.storage.scheduler.deferred import Slice
 from tests.cluster.nodes.clusters import until
-from tests.composition.direct_scans import QUERIES, SHIP, TABLES, WAIT_S, scans  # noqa: F401
+from tests.composition.direct_scans import QUERIES, SHIP, TABLES, WAIT_S, replace_advance, scans  # noqa: F401
 from tests.scale import scaled
 
 each_query = pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
@@ -207,6 +216,47 @@ def test_a_scan_that_is_declined_late_takes_the_log(store, observer, pool, query
     assert future.result() == [(1, 1)]
 
 
+def suspended(store, observer, query):
+    """Return the handle of a query whose scan is held."""
+    session = store.subsession(sequential=True)
+    observer.warm(lambda: session.sql_nowait(query).result())
+    for _ in range(50):  # Background work can send a single one to the log.
+        observer.is_held = True
+        observer.has_held.clear()
+        handle = session.sql_nowait(query)
+        while not (observer.has_held.wait(0.01) or handle.done()):
+            pass
+        if not handle.done():
+            return handle
+    raise AssertionError("the query takes the log")
+
+
+@each_query
+def test_a_submitted_scan_that_is_declined_late_takes_the_log(store, observer, query, monkeypatch):
+    begun, begin = [], ScanEngine.begin_reads
+    monkeypatch.setattr(ScanEngine, "begin_reads", lambda *x: begun.append(begin(*x)) or begun[-1])
+    handle = suspended(store, observer, query)
+    with pytest.raises(DeadlineError):
+        handle.result(0.01)
+    ship(store)
+    begun[-1][-1].cancel()
+    observer.is_held = False
+    assert handle.result().rows() == handle.result().rows() == [(1, 1)]
+
+
+@pytest.mark.parametrize("error", [ReadCancelledError, QueryMemoryError])
+def test_every_wait_for_a_submitted_scan_raises_its_error(store, observer, monkeypatch, error):
+    handle = suspended(store, observer, QUERIES["read"])
+    if error is ReadCancelledError:
+        handle.cancel()
+    else:
+        monkeypatch.setattr(DirectReads, "answer", Mock(side_effect=error("the result is too large")))
+    observer.is_held = False
+    for _ in range(2):
+        with pytest.raises(error):
+            handle.result()
+
+
 def test_no_scan_begins_while_the_loop_starts_or_releases_one_from_the_log(store, monkeypatch):
     lock, was_locked = store.cluster._processes.sole_replica.lock, {}
 
@@ -240,7 +290,7 @@ def test_a_fault_in_a_slice_leaves_the_scan_to_the_log(store, observer, pool, mo
     read = reader(store, observer, QUERIES["read"])
     future = observer.hold(pool, read)
     monkeypatch.setattr(hosting, "SURVIVES_SCAN_FAULTS", True)
-    monkeypatch.setattr(readers, "advance", lambda *_: 1 / 0)
+    replace_advance(monkeypatch, lambda *_: 1 / 0)
     assert future.result() == read() == [(0, 0)]
     assert "a scan failed: ZeroDivisionError" in caplog.text
 
@@ -342,7 +392,7 @@ def slices_until_done(monkeypatch, costs, arrivals):
             each.work = min(each.work + budget, each.total)
             each.is_done = each.work == each.total
 
-    monkeypatch.setattr(readers, "advance", advance)
+    replace_advance(monkeypatch, advance)
     threads, ended = readers.Readers(1, SERIAL, pytest.fail), {}
     monkeypatch.setattr(threads, "_wake", lambda: True)
     observed = [readers.ReplicaScan(executions=[Work(each)]) for each in costs]
