@@ -303,7 +303,7 @@ class _ConstraintRun(SessionRun):
             self._launch(name)
         first, *others = SCHEMAS
         schemas = as_reference(first) if has_references(self.world.seed) else first, *others
-        tables = list(map(self._running[_CLIENTS[0]].create_table, schemas))
+        tables = list(map(self._running[_CLIENTS[0]].ddl.create_table, schemas))
         violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
         self._endure(faults)
         findings.is_ending = True

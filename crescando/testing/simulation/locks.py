@@ -150,7 +150,7 @@ class _LockRun(SessionRun):
     def execute(self, faults: Sequence[Fault]) -> Violations:
         for name in APPLICATIONS:
             self._launch(name)
-        tables = list(map(self._running[APPLICATIONS[0]].create_table, _SCHEMAS))
+        tables = list(map(self._running[APPLICATIONS[0]].ddl.create_table, _SCHEMAS))
         violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
         self._endure(faults)
         self.is_ending = True

@@ -68,7 +68,7 @@ class TransactionRun(SessionRun):
         world, history = self.world, self._history
         for name in APPLICATIONS:
             self._launch(name)
-        create = self._running[APPLICATIONS[0]].create_table
+        create = self._running[APPLICATIONS[0]].ddl.create_table
         first, *others = (msgspec.structs.replace(SCHEMA, name=name) for name in TABLES)
         tables = list(map(create, (as_reference(first) if has_references(world.seed) else first, *others)))
         violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")

@@ -1,13 +1,15 @@
 """No method of a backend escapes the refusals of a read-only session, or the order of a session."""
 
+from annotationlib import Format, get_annotations
 from functools import partial
 from inspect import isfunction
 from types import SimpleNamespace
-from typing import get_protocol_members, get_type_hints, is_protocol
+from typing import get_protocol_members, is_protocol
 
 import pytest
 
 import crescando
+from crescando.client.execution import backend
 from crescando.client.execution.backend import PARTS, Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.subsessions import ReadOnlyDispatcher, ReadOnlyRootDispatcher
@@ -78,9 +80,13 @@ def test_every_method_of_a_part_is_classified():
 def test_new_requests_belong_to_a_known_part():
     """The wrappers intercept the backend's own methods one by one, and find the others through `PARTS`."""
     assert methods_of(Backend) == set(OWN_METHODS.split())
-    properties = {name: each.fget for name, each in vars(Backend).items() if isinstance(each, property)}
-    types = get_type_hints(Backend) | {name: get_type_hints(x)["return"] for name, x in properties.items()}
-    assert {name: each for name, each in types.items() if is_protocol(each)} == PARTS
+    # The annotations are not evaluated, since some of their names are imported only for type checkers.
+    types = get_annotations(Backend, format=Format.STRING)
+    for name, each in vars(Backend).items():
+        if isinstance(each, property):
+            types[name] = get_annotations(each.fget, format=Format.STRING)["return"]
+    classes = {name: getattr(backend, each, None) for name, each in types.items()}
+    assert {name: each for name, each in classes.items() if is_protocol(each)} == PARTS
 
 
 def test_parts_implement_their_protocols():
