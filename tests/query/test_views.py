@@ -284,7 +284,7 @@ def test_bad_statements_change_nothing(shared, statement, message):
     def definitions():
         return {
             x.name: (x.columns, x.view)
-            for x in shared._dispatcher.backend.refresh_catalog().result().values()
+            for x in shared._dispatcher.backend.catalog.refresh().result().values()
         }
 
     before = definitions()

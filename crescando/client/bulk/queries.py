@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, NoReturn, cast
 
 from crescando.client.bulk.snapshot import READ_ONLY, Snapshot
-from crescando.client.execution.backend import PARTS, Backend, former_names
+from crescando.client.execution.backend import PARTS, Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.common.threads import Future
@@ -54,7 +54,6 @@ class _RefusingPart(SimpleNamespace):
         return _refuse
 
 
-@former_names
 class _PinnedBackend:
     def __init__(self, backend: Backend, snapshot: Snapshot, catalog: Mapping[str, TableSchema]) -> None:
         self._backend, self._snapshot = backend, snapshot

@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Any, NoReturn, cast
 
-from crescando.client.execution.backend import CHANGING, Backend, Intercepted, OperationFuture, former_names
+from crescando.client.execution.backend import CHANGING, Backend, Intercepted, OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.futures.waiting import DefaultTimeout, Steps
 from crescando.compute.statement.shape import Kind
@@ -126,7 +126,6 @@ class ReadOnlyRootDispatcher(_RefusingWrites):
         super().__init__(cast("Backend", _ReadOnlyBackend(backend)), timeout_s)
 
 
-@former_names
 class _ReadOnlyBackend:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend

@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from crescando.client.execution.backend import former_names
 from crescando.client.futures.promise import resolve
 from crescando.common.clock import time
 from crescando.common.threads import Future
@@ -26,7 +25,6 @@ from crescando.routing.control import Leave
 from crescando.transport.base import Transport
 
 
-@former_names
 class LoopBackend(ClientDriver):
     """A driver together with the parts that send their requests through it."""
 

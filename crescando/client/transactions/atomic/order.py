@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import Struct
 
-from crescando.client.execution.backend import ORDERED, Backend, Intercepted, former_names
+from crescando.client.execution.backend import ORDERED, Backend, Intercepted
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
@@ -106,7 +106,6 @@ class _Generating(Struct):
 type _Entry = AtomicWrite | _Held | _Generating
 
 
-@former_names
 class SessionOrder:
     """The queue of a session's all-or-nothing writes and of the operations behind them. It is thread-safe."""
 

@@ -6,7 +6,7 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from crescando.client.execution.backend import Backend, CachedCatalog, Intercepted, former_names
+from crescando.client.execution.backend import Backend, CachedCatalog, Intercepted
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, PrivateTables
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import then
@@ -75,7 +75,6 @@ class _PrivateCache:
         return then(self._cache.refresh(), lambda _: self._tables())
 
 
-@former_names
 class PrivateBackend:
     """A `Backend` with a private `catalog`."""
 
