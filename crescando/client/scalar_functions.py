@@ -20,7 +20,7 @@ from crescando.expressions import functions
 from crescando.expressions.translate import is_built_in
 from crescando.schema import ColumnDef, DataType
 from crescando.sql.dialects import CRESCANDO, POSTGRES
-from crescando.sql.parser import Parser
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.postgres import calls
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
@@ -190,7 +190,7 @@ def _check_name(name: str) -> None:
 
 def _is_keyword(name: str) -> bool:
     try:
-        nodes = [Parser.of(f"{name}(x)", dialect).expression() for dialect in (CRESCANDO, POSTGRES)]
+        nodes = [QueryParser.of(f"{name}(x)", dialect).expression() for dialect in (CRESCANDO, POSTGRES)]
     except StatementError:
         return True
     return any(each.key != "function" or each.this != name for each in nodes)

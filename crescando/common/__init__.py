@@ -15,6 +15,6 @@ The store shares its process with an application, so all layers follow these rul
   code. Use those of `threads` and `logs`.
 - Tests can freeze the clock, so take ``time`` from `clock` and dates from `dates`.
 - The store's threads must not refer to an idle session, which could then never become garbage.
-- Features that a simple query does not need are imported on first use. Their packages import nothing
-  themselves, or two threads could deadlock.
+- Features that a simple query does not need are imported on first use, with `lazy`. Their packages import
+  nothing themselves, or two threads could deadlock.
 """

@@ -21,7 +21,7 @@ from crescando.expressions.translate import Translator
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.lexer import Scanner
 from crescando.sql.lexicon import NUMBER, QUOTED, STRING
-from crescando.sql.parser import Parser
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.tokens import Token
 from crescando.sql.tree import Parsed
 
@@ -67,7 +67,7 @@ def check_string(text: str) -> None:
 class ExpressionLexer(Scanner):
     """Tokenizes an expression string. A list of literals after IN becomes one token."""
 
-    parser_class = Parser
+    parser_class = QueryParser
     translator_class = Translator
 
     def __init__(self, text: str, first_positional: int = 0) -> None:
@@ -83,7 +83,8 @@ class ExpressionLexer(Scanner):
             raise PredicateError("the expression is empty", text, 0)
 
     def _too_many_tokens(self, token: Token) -> SqlError:
-        Parser(self.text, self.tokens, EXPRESSION, self.values)  # Deep nesting is the more specific error.
+        # Deep nesting is the more specific error.
+        QueryParser(self.text, self.tokens, EXPRESSION, self.values)
         fix = "use IN for a list of constants, or build long predicates with col()"
         return SqlError(
             f"the expression has more than {TOKENS_MAX} tokens; {fix}",

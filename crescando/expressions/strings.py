@@ -37,7 +37,7 @@ from crescando.sql.aggregates import AGGREGATES
 from crescando.sql.clock import LATER_CLOCKS
 from crescando.sql.constant import Numeral
 from crescando.sql.lexicon import QUOTED, STRING
-from crescando.sql.parser import Parser
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.tree import Node
 
 _SAME = frozenset(
@@ -75,11 +75,11 @@ class _NeedsPostgresError(PredicateError):
         super().__init__("the expression is not supported", sqlstate="0A000")
 
 
-class _Parser(Parser):
+class _Parser(QueryParser):
     """Keeps how a type is written, since ``int8`` and ``timestamp`` mean other types in SQL."""
 
     def type_name(self) -> Node:
-        """See `Parser.type_name`."""
+        """See `QueryParser.type_name`."""
         node = super().type_name()
         node.source = self.text[node.start : self.tokens[self.at - 1].end]
         if _OWN_COMPARISON.match(node.source):

@@ -15,7 +15,7 @@ from crescando.errors import CrescandoError, TypeMismatchError
 from crescando.expressions.expression import data_type
 from crescando.schema import DataType
 from crescando.sql.dialects import CRESCANDO
-from crescando.sql.parser import Parser
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.type_names import read_type
 
 _CLASSES = {
@@ -50,7 +50,7 @@ def _own(given: object) -> DataType | None:
 def _sql(given: object) -> DataType | None:
     if not isinstance(given, str):
         return None
-    cursor = Parser.of(given, CRESCANDO)
+    cursor = QueryParser.of(given, CRESCANDO)
     found = read_type(cursor)
     if found.precision and "(" not in given:  # A default scale would round the arguments.
         found = VARDECIMAL

@@ -34,7 +34,7 @@ from crescando.sql.aggregates import AGGREGATES, SIGNATURES
 from crescando.sql.clock import CLOCK, LATER_CLOCKS
 from crescando.sql.dialects import EXPRESSION
 from crescando.sql.information_schema import is_system_table
-from crescando.sql.parser import Parser
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.reader_zone import with_zone
 from crescando.sql.tree import QUERIES, Node, Parsed
 
@@ -191,7 +191,7 @@ class WriteBinder(QueryBinder):
         sql = sequences.nextval_sql(own) if own else column.default
         if not sequences.sequences_in(sql):
             return None
-        value = Node("paren", this=Parser.of(with_zone(sql, CLOCK.get().zone), EXPRESSION).expression())
+        value = Node("paren", this=QueryParser.of(with_zone(sql, CLOCK.get().zone), EXPRESSION).expression())
         for each in value.walk():
             each.start = -1
             if each.key == "function" and each.this in LATER_CLOCKS:

@@ -5,14 +5,21 @@ PostgreSQL's has `writes` and `merges`, and for DDL `storage`, `elements`, `alte
 which `postgres.ddl_reader` adds.
 """
 
+from typing import TYPE_CHECKING
+
 from crescando.catalog.constraints import quoted
+from crescando.common.lazy import lazy_import
 from crescando.errors import SqlError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import Scanner
-from crescando.sql.parser.queries import QueryParser as Parser
 from crescando.sql.tree import Node, Parsed
 
-__all__ = ["SCHEMAS", "Parser", "parse", "quote_name"]
+if TYPE_CHECKING:
+    from crescando.sql.parser.queries import QueryParser
+else:  # A package that imported its own modules could deadlock with a thread that imports one of them.
+    lazy_import(globals(), "crescando.sql.parser.queries", "QueryParser")
+
+__all__ = ["SCHEMAS", "parse", "quote_name"]
 
 SCHEMAS = ("public", "main")
 """The names of the default schema in the store's grammar."""
@@ -37,7 +44,7 @@ def parse(text: str) -> Parsed:
         If it is malformed or too large.
     """
     scanner = Scanner(text)
-    cursor, keys = Parser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
+    cursor, keys = QueryParser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys)
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
     try:

@@ -11,7 +11,7 @@ from crescando.schema import ColumnDef
 from crescando.sql import lexer
 from crescando.sql.constant import Numeral
 from crescando.sql.dialects import EXPRESSION
-from crescando.sql.parser import Parser
+from crescando.sql.parser.queries import QueryParser
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.deferral import deferring
 from crescando.sql.postgres.scope import stored_sql
@@ -98,7 +98,7 @@ def _is_nextval(node: Node) -> bool:
 
 def parse_stored(sql: str) -> Node:
     """Return the tree of a default or a check of the catalog."""
-    return Parser.of(sql, EXPRESSION).expression().linked()
+    return QueryParser.of(sql, EXPRESSION).expression().linked()
 
 
 def _constant(node: Node, inputs: Inputs) -> Value | None:
