@@ -12,7 +12,6 @@ from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Deadline, Steps, within
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.locks.turns import Turn
-from crescando.common.logs import get_logger
 from crescando.common.signals import ends_work
 from crescando.common.threads import Future
 from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
@@ -27,8 +26,6 @@ PlannedFor = Mapping[str, TableSchema | None]
 """The definitions that a caller has written a statement for; None for a name that must be unused."""
 
 _CANCELLED = "the statement was cancelled"
-
-_log = get_logger(__name__)
 
 
 COMPLETED = Future[None]()
