@@ -27,7 +27,7 @@ from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.session.store import Store, checked_atomic
 from crescando.cluster.standbys import Standbys
 from crescando.common.clock import time
-from crescando.common.lazy import lazy_import
+from crescando.common.lazy import lazy_import, resolve_loaded
 from crescando.common.logs import get_logger
 from crescando.common.paths import is_url
 from crescando.common.signals import refuse_reentry
@@ -103,6 +103,8 @@ class Cluster(Administration):
         self._leader: ProcessId | None = None
         self._store: object = None  # It stays open while the program refers to its cluster.
         require_native_threads()
+        if (spec.routers, spec.storages) != (1, 1):
+            resolve_loaded()
         self._lacks_kernels = components.uses_kernels and not load_linked()
         # Any plug-in may raise; that must leave no thread, socket or lock behind.
         with ExitStack() as undo:
@@ -219,6 +221,7 @@ class Cluster(Administration):
     def _listen(self, address: str, tls: Path | str) -> str:
         from crescando.cluster.nodes.server.embedded import EmbeddedServer
 
+        resolve_loaded()
         server = EmbeddedServer(
             self._loop,
             self._transport,

@@ -17,12 +17,22 @@ this for the whole package, and that both branches agree.
 `LazyTable` does the same for modules that register something under a name, such as the functions of SQL.
 """
 
+import os
 import sys
+import time
 from collections.abc import Iterator, Mapping, MutableMapping
+from contextlib import suppress
 from importlib import import_module
 from itertools import accumulate
+from threading import get_ident
 from types import ModuleType
 from typing import Any
+
+_FORK_WAIT_S = 5.0
+"""A limit is needed because the importing thread may be waiting for a module that the forking one runs."""
+
+_importing: dict[object, int] = {}
+"""The thread of each lazy import in progress."""
 
 
 def lazy_import(namespace: dict[str, Any], module: str, *names: str) -> None:
@@ -38,6 +48,31 @@ def resolve_all(module: ModuleType) -> None:
             each._resolve()
 
 
+def resolve_loaded() -> None:
+    """Carry out all lazy imports of the loaded modules, and of those that they load.
+
+    A process whose peers watch it calls this at its start, so that no heartbeat waits for an import.
+    """
+    done: set[str] = set()
+    while names := {each for each in sys.modules.copy() if each.startswith("crescando.")} - done:
+        for name in sorted(names):
+            if (module := sys.modules.get(name)) is not None:
+                with suppress(ImportError):  # It needs an optional library.
+                    resolve_all(module)
+        done |= names
+
+
+def _await_imports() -> None:
+    """Let other threads finish their imports before a fork, since the child would inherit their locks."""
+    deadline_s = time.monotonic() + _FORK_WAIT_S
+    while set(_importing.copy().values()) - {get_ident()} and time.monotonic() < deadline_s:
+        time.sleep(0.001)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_await_imports, after_in_child=_importing.clear)
+
+
 class Placeholder:
     """A function, class or module that has not been imported yet."""
 
@@ -47,10 +82,18 @@ class Placeholder:
         self.__namespace, self.__module, self.__name = namespace, module, name
 
     def _resolve(self) -> Any:
-        # Packages come first: a thread that locked a module before its package could deadlock with another.
-        for each in accumulate(self.__module.split("."), "{}.{}".format):
-            import_module(each)
-        found = getattr(__import__(self.__module, fromlist=[self.__name]), self.__name)
+        attempt = object()
+        try:
+            _importing[attempt] = get_ident()
+            # Packages come first: a thread that locked a module before its package could deadlock.
+            for each in accumulate(self.__module.split("."), "{}.{}".format):
+                module = import_module(each)
+            if hasattr(module, self.__name):
+                found = getattr(module, self.__name)
+            else:
+                found = import_module(f"{self.__module}.{self.__name}")
+        finally:
+            _importing.pop(attempt, None)
         if self.__namespace.get(self.__name) is self:
             self.__namespace[self.__name] = found
         return found

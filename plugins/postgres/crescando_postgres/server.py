@@ -12,6 +12,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
+from crescando.common.lazy import resolve_loaded
 from crescando.common.logs import get_logger
 from crescando.compute.warming import warm_kernels
 from crescando.errors import SpecError
@@ -73,6 +74,7 @@ class Server:
         limits: Limits | None = None,
     ) -> None:
         self.store = store
+        resolve_loaded()  # An import would delay all sessions of the loop.
         warm_kernels()  # The client of a cluster also merges and encodes results with them.
         self.endpoint = Endpoint(listen) if isinstance(listen, str) else listen
         self.password = auth.generate_password() if password is None else password

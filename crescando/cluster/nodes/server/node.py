@@ -39,6 +39,7 @@ from crescando.cluster.nodes.server.handover import GRACE_S, Handover, drain
 from crescando.cluster.nodes.server.registrar import Registrar
 from crescando.cluster.nodes.states import Condition, LifeCycle
 from crescando.common.cgroups import usable_cores
+from crescando.common.lazy import resolve_loaded
 from crescando.common.logs import get_logger
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.durability.directory import DataDirectory, locked
@@ -213,6 +214,7 @@ class Node:
 
     def start(self) -> None:
         """Listen, and start the process in the background; raises `SpecError` if the address is unusable."""
+        resolve_loaded()
         listening = self._run(self._listen())
         try:
             listening.result(LISTEN_S)
