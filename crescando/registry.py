@@ -8,19 +8,37 @@ A factory that is passed as an object is named by its import path. If a notebook
 denotes the latest definition, but an open store keeps the one that it was given.
 """
 
+from __future__ import annotations
+
 import json
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
-from importlib.metadata import EntryPoint, entry_points
-from typing import Any
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from crescando.errors import PluginError
 
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
+
 KINDS = ("transport", "consensus", "routing", "engine", "partitioner", "placement", "function")
+
+BUILT_IN = {
+    ("transport", "tls"): "crescando.transport.network:tls",
+    ("consensus", "multipaxos"): "crescando.consensus.multipaxos.plugin:MultiPaxos",
+    ("routing", "rubberband"): "crescando.routing.rubberband.config:Rubberband",
+    ("routing", "broadcast"): "crescando.routing.broadcast:FullReplication",
+    ("engine", "scan"): "crescando.engine.scan.engine:create",
+    ("engine", "kv"): "crescando.engine.kv.engine:create",
+    ("partitioner", "hash"): "crescando.schema:hash_partition",
+    ("partitioner", "range"): "crescando.schema:range_partition",
+    ("partitioner", "reference"): "crescando.schema:reference_partition",
+}
+"""This package's own entry points. Finding any other reads the metadata of every installed package."""
 
 Factory = Callable[..., Any]
 
@@ -144,6 +162,8 @@ def refresh() -> None:
 
 @cache
 def _all_entry_points() -> tuple[EntryPoint, ...]:
+    from importlib.metadata import entry_points
+
     found = entry_points()
     return tuple(each for kind in KINDS for each in found.select(group=f"crescando.{kind}"))
 
@@ -189,6 +209,9 @@ def _in_main_module(kind: str, name: str) -> Factory | None:
 
 @cache
 def _import(kind: str, name: str) -> Any:
+    if (kind, name) in BUILT_IN:
+        module, _, attribute = BUILT_IN[kind, name].partition(":")
+        return getattr(import_module(module), attribute)
     found = {each.value: each for each in _entry_points(kind) if each.name == name}
     if not found and ":" in name:
         path = name.rpartition(":")[2]
