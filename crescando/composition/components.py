@@ -24,9 +24,9 @@ from crescando.routing.ecast.application import Application
 from crescando.routing.store import Founding, StoreConfig
 from crescando.spec import COMPONENTS, ClusterSpec, default_min_replicas
 from crescando.transport.base import Codec, NetworkTransport, Transport
+from crescando.transport.context import NetworkContext
 from crescando.transport.handshake import CLUSTER, Locate, SocketLimits
 from crescando.transport.inprocess import InProcessHub
-from crescando.transport.network import NetworkContext
 from crescando.types import ProcessId
 
 if TYPE_CHECKING:

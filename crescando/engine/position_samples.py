@@ -5,14 +5,19 @@ whole table to add the rows that chance would miss: those with a rare key, a rar
 """
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.statement.shape import Column
-from crescando.engine.row_hashes import HashedColumn, hash_values
+
+if TYPE_CHECKING:
+    from crescando.engine.row_hashes import HashedColumn, hash_values
+else:
+    lazy_import(globals(), "crescando.engine.row_hashes", "HashedColumn", "hash_values")
 
 PositionSample = Iterator[tuple[Column, NDArray[np.uint64]]]
 """Partition keys and their positions, in parts. The engine can be used between two parts."""

@@ -11,14 +11,14 @@ the client prepares it again. A malformed chunk from another process raises `Inv
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.system_columns import KEY_POSITION
-from crescando.compute.expressions.constants import is_float32, validate_column
 from crescando.compute.functions import plugins
 from crescando.compute.statement.functions import (
     CAST,
@@ -57,6 +57,11 @@ from crescando.errors import (
     TypeMismatchError,
 )
 from crescando.schema import ColumnDef, DataType, TableSchema
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.constants import is_float32, validate_column
+else:
+    lazy_import(globals(), "crescando.compute.expressions.constants", "is_float32", "validate_column")
 
 DEPTH_MAX = 200
 """Maximum nesting of an expression; keeps recursive walks well below Python's recursion limit."""

@@ -14,11 +14,11 @@ Invariants:
 
 from math import inf
 from operator import attrgetter
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
-from crescando.locking.admission import has_overflowed, is_valid
+from crescando.common.lazy import lazy_import
 from crescando.locking.deadlocks import Deadlocks
 from crescando.locking.delegation import Delegations
 from crescando.locking.logged import LoggedState, Turns, holder_of
@@ -62,6 +62,11 @@ from crescando.locking.records import LockRecords, other_clients, remote_holder,
 from crescando.locking.recovery import Recovery
 from crescando.locking.sessions import Outbox, RemoteHolder, Request, Session, SpaceState
 from crescando.types import NO_POSITION, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.locking.admission import has_overflowed, is_valid
+else:
+    lazy_import(globals(), "crescando.locking.admission", "has_overflowed", "is_valid")
 
 TICK_S = 0.1
 """How often the clients that are in the way of a wait are `Wanted`."""

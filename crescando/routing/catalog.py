@@ -57,18 +57,20 @@ from crescando.routing.control import (
 )
 from crescando.routing.definitions import canonical, check_layout, checked, locked, reserved
 from crescando.routing.drafts import Draft, preempted, published, released, staged
-from crescando.routing.followed import check_followed
 from crescando.routing.loads import Loads
 from crescando.routing.named_locks import NamedLock, after_set_lock
 from crescando.routing.sequences import Counter, after_set, surviving
-from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import HIDDEN, ProcessId
 
 if TYPE_CHECKING:
     from crescando.catalog.remarks import without_dropped
+    from crescando.routing.followed import check_followed
+    from crescando.routing.views import check_views
 else:
     lazy_import(globals(), "crescando.catalog.remarks", "without_dropped")
+    lazy_import(globals(), "crescando.routing.followed", "check_followed")
+    lazy_import(globals(), "crescando.routing.views", "check_views")
 
 _ID = attrgetter("id")
 

@@ -1,18 +1,18 @@
 """Quasi-reliable FIFO channels between named processes.
 
-Entry point: `base.Transport`; for plug-ins, `network.NetworkContext`.
+Entry point: `base.Transport`; for plug-ins, `context.NetworkContext`.
 
-Reading order: base, inprocess, network, streams, then sockets with connection, framing, pieces, handshake and
-tls; simulated and bandwidth inject faults.
+Reading order: base, inprocess, context, network, streams, then sockets with connection, framing, pieces,
+handshake and tls; simulated and bandwidth inject faults.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from crescando.transport.base import Channel, Endpoint, NetworkTransport, Transport
+from crescando.transport.context import NetworkContext
 from crescando.transport.handshake import Address, SocketLimits
 from crescando.transport.identity import MEMBER
-from crescando.transport.network import NetworkContext
 from crescando.transport.network import tls as tls_transport  # `tls` is a submodule.
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """The base class of transport plug-ins over stream sockets."""
 
 from crescando.errors import PluginError
-from crescando.transport.network import NetworkContext
+from crescando.transport.context import NetworkContext
 from crescando.transport.sockets import SocketTransport
 
 

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando import registry
 from crescando.cluster import embedded
 from crescando.composition import kernel_demand
 
@@ -28,6 +29,35 @@ import sys, crescando
 with crescando.open(sys.argv[1]) as store:
     store.sql("SELECT count(*), sum(id), max(s) FROM t WHERE id > 0")
 print(*sys.modules)
+"""
+
+SERVE = """
+import sys, crescando
+from crescando.common.lazy import Placeholder
+with crescando.open(sys.argv[1]) as store:
+    store.serve("127.0.0.1:0")
+    for name, module in sys.modules.copy().items():
+        if name.startswith("crescando.") and Placeholder in map(type, vars(module).values()):
+            print(name)
+"""
+
+UNCLOSED = """
+import sys, crescando
+store = crescando.open(sys.argv[1])
+store.table("t").insert({"id": 1, "s": "a"})
+"""
+
+FORK = """
+import os, signal, sys, threading, time
+from crescando.common.lazy import lazy_import
+lazy_import(globals(), "slow", "value")
+threading.Thread(target=value).start()
+while "slow" not in sys.modules:
+    time.sleep(0.001)
+if os.fork() == 0:
+    signal.alarm(10)
+    os._exit(value())
+sys.exit(os.wait()[1])
 """
 
 FIRST_USES = """
@@ -60,11 +90,39 @@ def run(program, path):
     return done.stdout
 
 
-def test_open_imports_neither_the_planner_nor_durability(tmp_path):
+def test_open_imports_no_unused_feature(tmp_path):
     modules = {each for each in run(OPEN, tmp_path).split() if each.startswith("crescando.")}
     unused = ("query.bind", "query.execute", "sql.postgres", "composition.durability", "engine.kv")
+    unused += ("engine.storage", "transport.sockets", "roles.protocol.codec", "cluster.administration.moves")
     assert not modules & {f"crescando.{each}" for each in unused}
-    assert len(modules) <= 730
+    assert len(modules) + 1 <= 500  # With the package itself.
+
+
+def test_a_store_that_serves_has_no_lazy_imports_left(tmp_path):
+    assert run(SERVE, tmp_path).split() == []
+
+
+def test_a_store_closes_at_exit_with_features_that_it_has_not_used(tmp_path):
+    run(UNCLOSED, tmp_path)
+    with crescando.open(tmp_path) as store:
+        assert store.table("t").count() == 1
+
+
+def test_a_fork_waits_for_the_import_of_another_thread(tmp_path):
+    (tmp_path / "modules").mkdir()
+    (tmp_path / "modules" / "slow.py").write_text("import time\ntime.sleep(0.5)\nvalue = int")
+    done = subprocess.run([sys.executable, "-c", FORK], cwd=tmp_path / "modules", timeout=120)
+    assert done.returncode == 0
+
+
+def test_the_built_in_plugins_are_those_of_the_entry_points():
+    own = {
+        (kind, each.name): each.value
+        for kind in registry.KINDS
+        for each in registry.installed(kind)
+        if each.dist.name == "crescando"
+    }
+    assert own == registry.BUILT_IN
 
 
 def test_a_client_imports_no_engine(tmp_path):
@@ -73,7 +131,8 @@ def test_a_client_imports_no_engine(tmp_path):
 
 def test_one_query_imports_no_other_feature(tmp_path):
     modules = set(run(QUERY, tmp_path).split())
-    libraries = {"numba", "numexpr", "pyarrow", "duckdb", "cryptography", "filelock"}
+    libraries = {"numba", "numexpr", "pyarrow", "duckdb", "cryptography", "filelock", "numpy.ma"}
+    libraries.add("importlib.metadata")
     features = (
         "query.ddl",
         "query.writes",

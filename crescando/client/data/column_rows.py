@@ -1,18 +1,27 @@
 """Evaluates bound expressions on columns that the client holds."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from crescando.compute.expressions.constants import Constants
-from crescando.compute.expressions.evaluate import evaluate
-from crescando.compute.expressions.frame import RowFrame, RowSource
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.unpacked import value_of
 from crescando.compute.expressions.values import Value, from_column
 from crescando.compute.statement.shape import Column, Term
 from crescando.schema import ColumnDef, DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.constants import Constants
+    from crescando.compute.expressions.evaluate import evaluate
+    from crescando.compute.expressions.frame import RowFrame, RowSource
+else:
+    lazy_import(globals(), "crescando.compute.expressions.constants", "Constants")
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "evaluate")
+    lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
 
 ROW_NUMBER = ColumnDef("row number", DataType.INT64, False, -100)
 """A further column of every `ColumnRows`."""

@@ -2,19 +2,24 @@
 
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.paged import Page
-from crescando.compute.expressions import wide
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.python_values import python_values
 from crescando.compute.expressions.unpacked import value_of
 from crescando.compute.statement.shape import Column
 from crescando.roles.protocol.narrowing import widened
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import wide
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "wide")
 
 FrameTypes = tuple[DataType | None, ...]
 """For each column, the type that data frames use instead of its own, if any. It is empty if none has one."""

@@ -5,11 +5,13 @@ A `Backend` submits data operations itself, and has a part for each other kind o
 from which a read-only session and `SessionOrder` learn what they must intercept.
 """
 
+from __future__ import annotations
+
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from crescando.catalog.jobs import JobWrite
 from crescando.catalog.names import Namespace
@@ -21,11 +23,13 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.locks.table import LockTable
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import Shape
-from crescando.engine.table_profiles import TableProfile
 from crescando.roles.protocol.pins import PinCommand, PinReplicas, PinResponse
 from crescando.roles.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, Fence, TableSchema
 from crescando.types import LoadId, ProcessId, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.table_profiles import TableProfile
 
 
 class OperationFuture(Protocol):

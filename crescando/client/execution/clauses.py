@@ -20,11 +20,9 @@ from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import order_keys
 from crescando.compute.columns.string_heap import StringArray
-from crescando.compute.expressions.evaluate import matches
 from crescando.compute.expressions.python_values import python_value
 from crescando.compute.expressions.unpacked import BRIEF_ROWS_MAX, column_of, value_of
 from crescando.compute.expressions.values import Value, from_column, to_column
-from crescando.compute.scalar.terms import compile_term
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.row_errors import read_failed
 from crescando.compute.statement.shape import Column, Term
@@ -38,9 +36,13 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 
 if TYPE_CHECKING:
     from crescando.client.data.sorting import permuted, sort_order
+    from crescando.compute.expressions.evaluate import matches
+    from crescando.compute.scalar.terms import compile_term
     from crescando.expressions.values.spellings import sortable_column
 else:
     lazy_import(globals(), "crescando.client.data.sorting", "permuted", "sort_order")
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "matches")
+    lazy_import(globals(), "crescando.compute.scalar.terms", "compile_term")
     lazy_import(globals(), "crescando.expressions.values.spellings", "sortable_column")
 
 _BRIEF_SORT_ROWS = 2_048

@@ -8,13 +8,12 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from operator import add, itemgetter
 from types import NoneType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from crescando.catalog.datatypes.vardecimal import pack
-from crescando.compute.expressions.aggregate import accumulator_of
-from crescando.compute.expressions.constants import as_value
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.values import normalise_zero, to_column
 from crescando.compute.expressions.wide_scalars import decimal_of
 from crescando.compute.statement.shape import Column, Shape, Term
@@ -23,6 +22,13 @@ from crescando.roles.protocol.requests import GroupBlock, GroupsPage, ReadOutcom
 from crescando.roles.protocol.result_block import TupleBlock
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.types import Position
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.aggregate import accumulator_of
+    from crescando.compute.expressions.constants import as_value
+else:
+    lazy_import(globals(), "crescando.compute.expressions.aggregate", "accumulator_of")
+    lazy_import(globals(), "crescando.compute.expressions.constants", "as_value")
 
 Values = tuple[Any, ...]
 

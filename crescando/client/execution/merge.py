@@ -7,15 +7,15 @@ Partial aggregates are combined with the engine's own arithmetic.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.client.execution.local_rows import sorted_rows
+from crescando.common.lazy import lazy_import
 from crescando.compute import guard
-from crescando.compute.expressions.aggregate import finish
 from crescando.compute.expressions.states import States
 from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
@@ -23,6 +23,11 @@ from crescando.expressions.values.columns import concatenate
 from crescando.roles.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
 from crescando.roles.protocol.result_block import SLICE_ROWS, TupleBlock
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions import aggregate
+else:
+    lazy_import(globals(), "crescando.compute.expressions", "aggregate")
 
 T = TypeVar("T")
 
@@ -123,7 +128,7 @@ def merged_groups(outcome: ReadOutcome) -> list[Column]:
 
 
 def _finished(n_groups: int, keys: Sequence[Column], states: Sequence[States]) -> list[Column]:
-    return [*keys, *map(finish, states, repeat(n_groups))]
+    return [*keys, *map(aggregate.finish, states, repeat(n_groups))]
 
 
 def count_row_answer(names: tuple[str, ...], outcome: ReadOutcome) -> Answer:

@@ -8,6 +8,8 @@ Invariants:
 - Every `Pending` and future is resolved exactly once.
 """
 
+from __future__ import annotations
+
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -33,7 +35,6 @@ from crescando.composition.runtime.loop import LoopThread
 from crescando.composition.runtime.pump import Pump
 from crescando.compute.guard import unguarded
 from crescando.compute.statement.shape import Kind, Shape
-from crescando.engine.table_profiles import TableProfile
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
 from crescando.roles.client.core import Client
 from crescando.roles.client.lock_session import LockSession
@@ -54,6 +55,7 @@ from crescando.types import FULL_RING, ProcessId
 
 if TYPE_CHECKING:
     from crescando.client.execution import timings
+    from crescando.engine.table_profiles import TableProfile
 else:
     lazy_import(globals(), "crescando.client.execution", "timings")
 

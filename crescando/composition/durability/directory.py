@@ -10,10 +10,12 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from posixpath import basename
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
+from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.common.paths import local_path
 from crescando.composition.durability.catalog import directory_of
@@ -31,7 +33,6 @@ from crescando.composition.durability.recovery import (
     Reusable,
     generation_path,
 )
-from crescando.composition.durability.roster_file import ROSTER
 from crescando.composition.durability.row_files import unlisted_files
 from crescando.composition.durability.sealed_json import is_intact, sealed
 from crescando.composition.durability.set_aside import (
@@ -49,6 +50,11 @@ from crescando.levels import DISK_FORMATS, LEVEL, PREVIOUS_LEVEL
 from crescando.routing.store import StoreConfig
 from crescando.spec import Durability
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.composition.durability import roster_file
+else:
+    lazy_import(globals(), "crescando.composition.durability", "roster_file")
 
 _OTHER_KIND = {
     "embedded": "belongs to an embedded store; back it up and restore it into the cluster",
@@ -101,7 +107,7 @@ def read_marker(source: ReadableDisk) -> Marker | None:
 
 
 def _node_remedy(names: set[str]) -> str:
-    return " (if other nodes have the rows, move this directory away)" if ROSTER in names else ""
+    return " (if other nodes have the rows, move this directory away)" if roster_file.ROSTER in names else ""
 
 
 def checked_root(path: str | os.PathLike[str]) -> Path:

@@ -32,6 +32,14 @@ def expand_ranges(starts: I64, counts: I64) -> I64:
     return shifts + np.arange(len(shifts))
 
 
+def sorted_distinct[T: np.integer[Any]](integers: NDArray[T]) -> NDArray[T]:
+    """Return `np.unique` of a vector of integers. That function imports `numpy.ma`, which is slow."""
+    ordered = np.sort(integers)
+    is_first = np.ones(len(ordered), np.bool_)
+    is_first[1:] = ordered[1:] != ordered[:-1]
+    return ordered[is_first]
+
+
 def key_floats(keys: I64) -> NDArray[np.float64]:
     """Invert `float_keys`."""
     floats = (keys ^ ((keys >> 63) & KEY_MAX)).view(np.float64)

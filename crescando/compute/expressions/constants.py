@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from crescando.compute import kernels
 from crescando.compute.columns.dtypes import PHYSICAL
-from crescando.compute.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64, sorted_distinct
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.decimals import exceeds_precision
 from crescando.compute.expressions.searching import candidates
@@ -59,7 +59,7 @@ class LookupTables:
         """Return the value of each row's key in the table of the row's operation."""
         wanted, owners = np.broadcast_arrays(key.data, operations)
         key, indices = key.broadcast(len(wanted)), np.full(len(wanted), self._null, np.int64)
-        for operation in np.unique(operations).tolist():
+        for operation in sorted_distinct(operations).tolist():
             keys, value_indices = self._sorted[operation]
             if len(keys):
                 rows = np.flatnonzero((owners == operation) & key.known())

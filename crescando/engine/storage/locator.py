@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from crescando.compute.columns.descriptor import Descriptor
-from crescando.compute.columns.sort_keys import I64, expand_ranges, order_keys
+from crescando.compute.columns.sort_keys import I64, expand_ranges, order_keys, sorted_distinct
 from crescando.engine.storage.segment_data import SegmentData
 
 TAIL_ROWS = 1 << 13
@@ -188,7 +188,7 @@ class Locator:
             pairs = pairs[segment.alive[rows]]
         pairs.sort()
         if np.count_nonzero(pairs[1:] == pairs[:-1]):
-            pairs = np.unique(pairs)  # Two entries of a bucket can have the same fingerprint and run.
+            pairs = sorted_distinct(pairs)  # Two entries of a bucket can have the same fingerprint and run.
         return pairs >> 32, pairs & 0xFFFF_FFFF
 
     def _in_buckets(self, hashes: I64) -> tuple[I64, I64]:

@@ -21,7 +21,7 @@ from crescando.compute.columns.derived_positions import PositionRule
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.frame_of_reference import take_encoded
-from crescando.compute.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64, sorted_distinct
 from crescando.compute.expressions.values import Value
 from crescando.compute.statement.encoded_rows import EncodedValues
 from crescando.compute.statement.owned_ranges import NONE, WHOLE, coverage, in_scope, range_index_of
@@ -305,7 +305,7 @@ class SegmentSet:
         if (range_indexes == range_indexes[0]).all():
             self.append(int(range_indexes[0]), columns, positions)
             return
-        for range_index in np.unique(range_indexes).tolist():
+        for range_index in sorted_distinct(range_indexes).tolist():
             rows = (range_indexes == range_index).nonzero()[0]
             subset = {column_id: value.take(rows) for column_id, value in columns.items()}
             self.append(range_index, subset, positions[rows])

@@ -4,16 +4,21 @@ Predicate indexes, key ranges and block skipping apply only to a comparison with
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.python_values import python_value
-from crescando.compute.scalar.terms import prepare_term
 from crescando.compute.statement.functions import TEMPORAL, Cause
 from crescando.compute.statement.shape import Apply, Parameter, Term
 from crescando.expressions.expression import Literal
 from crescando.expressions.parameters import NOW, Rebind, Slot, Value, fill, literal_type
 from crescando.schema import DataType
 from crescando.sql.constant import Constant
+
+if TYPE_CHECKING:
+    from crescando.compute.scalar.terms import prepare_term
+else:
+    lazy_import(globals(), "crescando.compute.scalar.terms", "prepare_term")
 
 _CHEAP = frozenset(
     {

@@ -13,15 +13,21 @@ Invariants:
 
 from collections import deque
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.common.scopes import common, subtract
 from crescando.compute.columns.sort_keys import I64, Mask
-from crescando.compute.expressions.distinct import factorise
 from crescando.engine.changes import Events
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, Scope
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.distinct import factorise
+else:
+    lazy_import(globals(), "crescando.compute.expressions.distinct", "factorise")
 
 CHUNK_BYTES, SMALL_CHUNKS = 1 << 16, 32
 """Chunks below this size are joined once there are this many."""

@@ -14,9 +14,11 @@ Invariants:
 - A router of another cluster epoch is ignored, although it may have the name of a member.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
@@ -64,10 +66,12 @@ from crescando.routing.ecast.presence import LeaderPresence
 from crescando.routing.ecast.proposer import Proposer
 from crescando.routing.ecast.reads import ReadRouter
 from crescando.routing.ecast.relay import Forwarder, RelayedPeers, RelayPath
-from crescando.routing.ecast.snapshot import RouterSnapshot
 from crescando.routing.ecast.stability import SendWindow
 from crescando.routing.roster import Roster
 from crescando.types import NO_POSITION, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.routing.ecast.snapshot import RouterSnapshot
 
 ECAST_MESSAGES = frozenset(
     {

@@ -16,10 +16,10 @@ from crescando.registry import Choice, Plugin, select
 from crescando.testing.conformance.channels import CHANNEL_RULES, A, B, Bench, C, RecordingEndpoint, require
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.transport.base import Decode, NetworkTransport
+from crescando.transport.context import NetworkContext
 from crescando.transport.credentials import FileCredentials, Tls
 from crescando.transport.handshake import CLUSTER, SocketLimits
 from crescando.transport.identity import Identity
-from crescando.transport.network import NetworkContext
 from crescando.types import ProcessId
 
 _STEP_S = 0.002

@@ -11,8 +11,8 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
 from crescando.routing.roster import Roster
+from crescando.transport.base import NetworkTransport
 from crescando.transport.credentials import Credentials, FileCredentials
-from crescando.transport.network import NetworkTransport
 
 
 class Gauges:

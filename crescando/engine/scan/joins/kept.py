@@ -26,16 +26,17 @@ import numpy as np
 from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.compute.expressions.values import both_valid
-from crescando.compute.kernels.program_format import ROW_BITS
 from crescando.engine.scan.joins.translations import Translations
 from crescando.types import RING_MAX
 
 if TYPE_CHECKING:
+    from crescando.compute.kernels import program_format
     from crescando.engine.scan.joins.entries import Entries
     from crescando.engine.scan.match.extents import ZoneMap
     from crescando.engine.storage import zones
     from crescando.engine.storage.segment import Segment
 else:
+    lazy_import(globals(), "crescando.compute.kernels", "program_format")
     lazy_import(globals(), "crescando.engine.storage", "zones")
 
 SPAN_PER_ROW, SPAN_MIN = 8, 1 << 17
@@ -148,7 +149,7 @@ class _Refresh:
                     n_dead = segment.n_dead
                 keys, kept = self._keys(segment, rows)
                 if len(keys):
-                    self._enter(keys, kept + (number << ROW_BITS))
+                    self._enter(keys, kept + (number << program_format.ROW_BITS))
                 self._n_read += len(rows)
                 if self._n_read >= CHUNK_ROWS:  # Other reads wait while this one pauses.
                     self._n_read = 0
@@ -180,7 +181,7 @@ class _Refresh:
 
     def _check_replaceable(self, keys: I64, places: I64) -> None:
         for number, segment in self.index.numbered(self._segments).items():
-            rows = places - (number << ROW_BITS)
+            rows = places - (number << program_format.ROW_BITS)
             own = (rows.view(np.uint64) < segment.n_rows).nonzero()[0]
             if not len(own):
                 continue

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import numpy as np
 
 from crescando.compute import kernels
-from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask, sorted_distinct
 from crescando.compute.expressions.frame import RowSource, Selection
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.statement.shape import Term
@@ -281,7 +281,7 @@ class BatchMatcher:
             if isinstance(found, Bitmaps):
                 yield found
                 continue
-            for index in np.unique(self._group_of[found.operations]).tolist():
+            for index in sorted_distinct(self._group_of[found.operations]).tolist():
                 skipped = ~np.isin(self._groups[index].order, found.operations)
                 for matched in self._matcher(index).match(source, found.rows, skipped):
                     yield self._to_batch_indices(index, matched)

@@ -11,7 +11,7 @@ from functools import lru_cache
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask, sorted_distinct
 from crescando.compute.expressions.constants import Constants
 from crescando.compute.statement.operations import OperationArrays
 from crescando.compute.statement.owned_ranges import NONE, PART, WHOLE, coverage
@@ -75,7 +75,7 @@ class Coverage:
         in_scope: Mask = covered == WHOLE
         partial = (covered == PART).nonzero()[0]
         numbers = self.scope[operations[partial]]
-        for number in np.unique(numbers).tolist():
+        for number in sorted_distinct(numbers).tolist():
             pairs = partial[numbers == number]
             at = positions[pairs]
             for low, high in self.scopes[number]:

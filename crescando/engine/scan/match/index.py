@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.compute import kernels
-from crescando.compute.columns.sort_keys import I64, KEY_MAX, expand_ranges
+from crescando.compute.columns.sort_keys import I64, KEY_MAX, expand_ranges, sorted_distinct
 from crescando.compute.kernels.posting import build_postings
 from crescando.compute.kernels.probing import (
     FEW,
@@ -249,7 +249,7 @@ class IntervalIndex:
         self._are_few = len(low) <= _FEW_INTERVALS[kernels.active()]
         if self._are_few:
             return
-        self._endpoints = np.unique(np.concatenate((low, high[high < KEY_MAX] + 1)))
+        self._endpoints = sorted_distinct(np.concatenate((low, high[high < KEY_MAX] + 1)))
         begin = np.searchsorted(self._endpoints, low)
         end = np.searchsorted(self._endpoints, np.minimum(high, KEY_MAX - 1) + 1)
         end[high == KEY_MAX] = len(self._endpoints)

@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 
 from crescando.compute import kernels
-from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask, sorted_distinct
 from crescando.compute.expressions.evaluate import satisfied
 from crescando.compute.expressions.frame import RowFrame, RowSource
 from crescando.compute.expressions.fused import Evaluator
@@ -182,7 +182,7 @@ class QuerySets:
                 kernels.selected(select), columns, source.n_rows, self._starts, self._code, zones=zones
             )
             if doubtful_by_slot:
-                affected = np.unique(self._owners[tests[np.isin(slots, list(doubtful_by_slot))]])
+                affected = sorted_distinct(self._owners[tests[np.isin(slots, list(doubtful_by_slot))]])
                 doubtful = np.logical_or.reduce(list(doubtful_by_slot.values()))
                 yield Doubtful(affected, (doubtful if visible is None else doubtful & visible).nonzero()[0])
                 yield Bitmaps(

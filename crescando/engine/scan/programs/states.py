@@ -18,9 +18,7 @@ from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.program_columns import complete_layout
 from crescando.compute.kernels.rows import ALIVE, CAPACITY, COLUMN_WORDS, COLUMNS, DATA, SCALE, WIDTH
-from crescando.compute.statement.operations import Entry, Operations
 from crescando.compute.statement.owned_ranges import NONE, PART, coverage
-from crescando.compute.statement.shape import Kind, Operation
 from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.scan.match.sampling import TableSample
@@ -201,61 +199,5 @@ def _live_within(segment: Segment, scope: Scope) -> Mask:
     return inside if segment.alive is None else inside & segment.alive[: segment.n_rows]
 
 
-class StateCache:
-    """The states of an engine's tables. All methods but `retained` need exclusive access to the engine."""
-
-    def __init__(self) -> None:
-        self.current: dict[int, TableState] = {}
-        self.retired: list[TableState] = []
-        """Those that a write has outdated while a read used them."""
-        self._depths: dict[int, tuple[int, dict[int, int]]] = {}
-        """By table, with the order of magnitude of its size, whose change makes them obsolete."""
-
-    def open(self, live: ScanTable) -> TableState:
-        """Create the current state of a table."""
-        table, size = live.schema.id, live.n_stored.bit_length()
-        if table not in self._depths or self._depths[table][0] != size:
-            self._depths[table] = size, {}
-        state = self.current[table] = TableState(live, self._depths[table][1])
-        return state
-
-    def before_executing(self, entries: Iterable[Entry]) -> None:
-        """Retire the states of the tables that a batch may change."""
-        for entry in entries:
-            if not isinstance(entry, (Operation, Operations)):
-                self.retired += self.current.values()
-                self.current = {}
-            elif entry.shape.kind is not Kind.READ and entry.shape.table in self.current:
-                self.retired += (self.current.pop(entry.shape.table),)
-        if self.retired:
-            self.close_unused()
-
-    def retire(self, table: int) -> None:
-        """Retire the state of a table whose rows will move."""
-        if table in self.current:
-            self.retired.append(self.current.pop(table))
-            self.close_unused()
-
-    def before_change(self) -> None:
-        """Retire all states, before a change that is not an ordinary write."""
-        self.retired += self.current.values()
-        self.current, self._depths = {}, {}
-        self.close_unused()
-
-    def close_unused(self) -> None:
-        """Close the retired states whose reads have finished."""
-        used = []
-        for state in self.retired:
-            if state.leases:
-                used.append(state)
-            else:
-                state.close()
-        self.retired = used
-
-    def retained(self) -> list[TableState]:
-        """Return the states that are open."""
-        return [*self.current.copy().values(), *self.retired]
-
-
 TableStates = Mapping[int, TableState]
-"""By the id of the table, or by its complement for a copy that a client has sent."""
+"""By the id of the table, which is at least `COPY_IDS` for a copy that a client has sent."""

@@ -20,7 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.compute.columns.dtypes import PHYSICAL
-from crescando.compute.columns.sort_keys import I64, Mask, expand_ranges
+from crescando.compute.columns.sort_keys import I64, Mask, expand_ranges, sorted_distinct
 from crescando.compute.expressions.decimals import exceeds_precision
 from crescando.compute.expressions.evaluate import evaluate
 from crescando.compute.expressions.frame import RowFrame
@@ -209,7 +209,7 @@ class Coalescer:
     def _in_chunks(self, images: I64, start: I64, stop: I64, shortest: int) -> Iterator[WriteRuns]:
         """Yield runs that lie end to end, in chunks of about `_CHUNK_WRITES` writes."""
         cuts = np.searchsorted(start, np.arange(_CHUNK_WRITES, int(stop[-1]), _CHUNK_WRITES))
-        bounds = [0, *np.unique(cuts).tolist(), len(images)]
+        bounds = [0, *sorted_distinct(cuts).tolist(), len(images)]
         for first, last in pairwise(bounds):
             chunk = slice(first, last)
             runs = self._compute(images[chunk], start[chunk], stop[chunk], shortest)
@@ -244,7 +244,7 @@ class Coalescer:
     def _break(self, indices: I64) -> None:
         """Exclude some writes from all runs."""
         self._eligible[indices] = False
-        self._ends = np.union1d(self._ends, indices)
+        self._ends = sorted_distinct(np.concatenate((self._ends, indices)))
 
     def _fill(self, runs: WriteRuns, owner: I64) -> Mask:
         """Compute the versions of each written column; return which writes may fail."""

@@ -7,7 +7,7 @@ second write that touches a row, once one of them is uncertain.
 
 import numpy as np
 
-from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.sort_keys import I64, Mask, sorted_distinct
 from crescando.compute.expressions.frame import RowSource
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.storage.table import ScanTable
@@ -37,7 +37,7 @@ class Touches(ChangeRecorder):
         n_writes = len(is_uncertain)
         if not self._pairs:
             return n_writes
-        pairs = np.unique(np.concatenate([images * n_writes + order for images, order in self._pairs]))
+        pairs = sorted_distinct(np.concatenate([images * n_writes + order for images, order in self._pairs]))
         images, order = np.divmod(pairs, n_writes)
         # The pairs are sorted, so the consecutive writes of each row are neighbours.
         is_contested = (images[1:] == images[:-1]) & (is_uncertain[order[1:]] | is_uncertain[order[:-1]])

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.compute.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64, sorted_distinct
 from crescando.engine.scan.match.group import ShapeGroup
 
 LARGE_ROWS_MIN, LARGE_SHARE_MIN = 1 << 14, 1 / 128
@@ -60,7 +60,7 @@ def split(groups: Sequence[ShapeGroup], large: I64) -> list[Part]:
     for group in groups:
         # Part 2n + 1 is the large write n, and part 2n has the operations before it.
         numbers = large.searchsorted(group.order, "left") + large.searchsorted(group.order, "right")
-        for number in np.unique(numbers).tolist():
+        for number in sorted_distinct(numbers).tolist():
             is_inside = numbers == number
             parts.setdefault(number, []).append(group if is_inside.all() else group.keep(is_inside))
     return [Part(parts[number], number % 2 == 1) for number in sorted(parts)]

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.engine.parallel import SERIAL
-from crescando.engine.scan import engine as scan_engine
 from crescando.engine.scan import program_reads
 from crescando.engine.scan.programs import batches, teams
 from crescando.engine.scan.programs.joins import Scanned
@@ -133,7 +132,7 @@ def test_the_size_of_a_team_is_bounded(store, n, expected):
 
 @pytest.mark.parametrize(("long_work", "expected"), [(0, [4, 4]), (1 << 60, [8])])
 def test_long_joins_wait_in_a_batch_for_each_shape(store, monkeypatch, long_work, expected):
-    monkeypatch.setattr(scan_engine, "LONG_WORK", long_work)
+    monkeypatch.setattr(program_reads, "LONG_WORK", long_work)
     recorded = Recorded(store, statements(8, QUERIES[:2]))
     recorded.engine.execute_or_defer(recorded.reads)
     waiting = recorded.engine.deferred()
