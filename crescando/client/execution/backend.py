@@ -10,7 +10,6 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from crescando.catalog.jobs import JobWrite
@@ -674,58 +673,3 @@ class Intercepted:
     def __getattr__(self, name: str) -> Any:
         member = getattr(self._part, name)
         return partial(self._stand_in, member) if name in self._names else member
-
-
-_FORMER = {
-    "begin_load": "loads.begin",
-    "renew_load": "loads.renew",
-    "close_load": "loads.close",
-    "abort_load": "loads.abort",
-    "job_writes": "loads.job_writes",
-    "take_snapshot": "snapshots.take",
-    "pin": "snapshots.pin",
-    "confirm_pin": "snapshots.confirm",
-    "pin_for_pages": "snapshots.pin_for_pages",
-    "ask_pinned": "snapshots.ask",
-    "keep_pin": "snapshots.keep",
-    "restrict_snapshot": "snapshots.restrict",
-    "release_snapshot": "snapshots.release",
-    "before_handover": "snapshots.before_handover",
-    "preview": "drafts.preview",
-    "stage": "drafts.stage",
-    "defer_table": "drafts.defer_table",
-    "withdraw_tables": "drafts.withdraw_tables",
-    "publish": "drafts.publish",
-    "publication": "drafts.publication",
-    "ask": "out_of_band.ask",
-    "ask_room": "out_of_band.ask_room",
-    "explain": "out_of_band.explain",
-    "read_replica": "out_of_band.read_replica",
-    "refresh_catalog": "catalog.refresh",
-    "current_catalog": "catalog.current",
-    "catalog_changes": "catalog.pending_changes",
-    "note_published": "catalog.note_published",
-    "forget_lost": "catalog.forget_lost",
-    "check_partitioner": "partitioners.check",
-    "create_table": "ddl.create_table",
-    "drop_table": "ddl.drop_table",
-    "add_column": "ddl.add_column",
-    "drop_column": "ddl.drop_column",
-    "rename_column": "ddl.rename_column",
-    "redefine": "ddl.redefine",
-    "order": "config.order",
-    "layout": "config.layout",
-    "holders": "config.holders",
-    "ring_members": "config.ring_members",
-    "follow": "config.follow",
-    "set_lock": "config.set_lock",
-    "borders": "config.borders",
-    "has_lost_table": "config.has_lost_table",
-}
-
-
-def former_names[T: type](backend: T) -> T:
-    """Keep the flat names of the parts' methods on a backend, until all callers use the parts."""
-    for name, path in _FORMER.items():
-        setattr(backend, name, property(attrgetter(path)))
-    return backend
