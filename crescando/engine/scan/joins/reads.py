@@ -139,7 +139,7 @@ class JoinReads:
                 or not copy.columns.keys() >= plan.stored[table]
             ):
                 raise JoinRefusedError(Lack.COPY_MISSING)
-            states[~table] = copy.state(frozenset(plan.stored[table]))
+            states[table] = copy.state(frozenset(plan.stored[table]))
         return states
 
     def _copy(self, sender: ProcessId, schema: TableSchema, token: Any, data: Any) -> TableCopy | None:

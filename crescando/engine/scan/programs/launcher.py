@@ -160,7 +160,7 @@ class Launcher:
             self.states.close_unused()
         lease, states, current = Lease(), {}, self.states.current
         for key, strings in prepared.strings.items():
-            state = copies[key] if key < 0 else current.get(key) or self.states.open(self._tables[key])
+            state = current.get(key) or copies.get(key) or self.states.open(self._tables[key])
             state.leases.add(ref(lease, state.leases.discard))
             if not strings <= state.dictionaries.keys():
                 state.freeze(strings)

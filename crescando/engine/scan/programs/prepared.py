@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.catalog.datatypes.temporal.units import DAY
 from crescando.compute.kernels.program_format import ZONE_ROWS
-from crescando.compute.statement.relations import Relation, Stored
+from crescando.compute.statement.relations import COPY_IDS, Relation, Stored
 from crescando.compute.statement.shape import Parameter
 from crescando.engine.join_plan import JoinPlan
 from crescando.engine.plan import ShapePlan
@@ -84,9 +84,10 @@ class PreparedShape:
         shape, self.plan, self.is_join = plan.shape, plan, isinstance(plan, JoinPlan)
         if isinstance(plan, JoinPlan):
             root, output, plans, used = plan.root, plan.output.shape, plan.filters, plan.stored
-            keys, is_divisible = _keys_of_states(plan), plan.placement.is_divisible
-            in_place = {number for number in plan.placement.in_place if keys[number] >= 0}
-            never_in_place = plan.guarding | {number for number, key in keys.items() if key < 0}
+            keys = {each.number: each.table for each in plan.relations if isinstance(each.source, Stored)}
+            copied = {number for number, key in keys.items() if key >= COPY_IDS}
+            is_divisible = plan.placement.is_divisible
+            in_place, never_in_place = plan.placement.in_place - copied, plan.guarding | copied
             self.is_supported, self.names_keys = True, False
         else:
             table = tables[shape.table]
@@ -101,7 +102,7 @@ class PreparedShape:
             in_place = {-1}
             self.is_supported, self.names_keys = min(plan.used, default=0) >= 0, names_keys(plan, table)
         self.is_valid = scalar_checker(shape, plan.parameters)
-        self.strings = {x: used[max(x, ~x)] & tables[x].dictionaries.keys() for x in keys.values()}
+        self.strings = {x: used[x] & tables[x].dictionaries.keys() for x in keys.values()}
         filters = {number: TableFilter(key, tables[key], plans.get(number)) for number, key in keys.items()}
         methods = Methods(root, never_in_place)
         self.outline = Outline(
@@ -181,12 +182,3 @@ def record_programs(executions: Sequence[tuple[PreparedShape, int]], seconds: fl
 def names_keys(plan: ShapePlan, table: ScanTable) -> bool:
     """Return whether the locators of the primary key can find the rows, so that no scan is needed."""
     return {each.column for each in plan.column_paths if each.is_point}.issuperset(table.key_ids)
-
-
-def _keys_of_states(plan: JoinPlan) -> dict[int, int]:
-    """Return the key of the state that each stored relation reads; see `TableStates`."""
-    stored = [each for each in plan.relations if isinstance(each.source, Stored)]
-    keys = {each.number: ~each.table if each.table in plan.shape.copies else each.table for each in stored}
-    if plan.placement.is_divisible:
-        keys[plan.root.driving.number] = plan.root.table
-    return keys

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.functions import AGGREGATES, DISTINCT_SUMS
-from crescando.compute.statement.relations import Relation, RelationJoin, split_id
+from crescando.compute.statement.relations import COPY_IDS, Relation, RelationJoin, split_id
 from crescando.compute.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Term
 from crescando.engine.join_plan import columns_in, terms_below
 from crescando.engine.scan.programs.binding import Binding
@@ -91,7 +91,7 @@ class ReusableScan:
             for number in tables
         ]
         self.tables = frozenset([each.table for each in relation.walk()])
-        self._copies = [each.state for each in self.sources if each.state < 0]
+        self._copies = [each.state for each in self.sources if each.state >= COPY_IDS]
         self.period_column = None if period is None else period.column
         self.period_slot: int | None = None
         """The index of the program argument with the period's lower bound. The upper bound follows it."""
