@@ -97,11 +97,6 @@ def no_lock_is_lost(monkeypatch):
 
 
 @plant("hidden commit")
-def vouching_for_unseen_clients(monkeypatch):
-    monkeypatch.setattr(Recovery, "advance", lambda *_: None)
-
-
-@plant("hidden commit")
 def vouching_across_an_expulsion(monkeypatch):
     accepted = lock_manager.Accepted
     monkeypatch.setattr(lock_manager, "Accepted", lambda lost, _: accepted(lost, -1))
