@@ -141,7 +141,8 @@ def test_one_query_imports_no_other_feature(tmp_path):
         "compute.warming.linking",
         "cluster.nodes",
     )
-    features += ("compute.functions.strings", "sql.postgres.families.json")
+    features += ("compute.functions.strings", "sql.postgres.families.json", "sql.postgres.ddl_reader")
+    features += ("query.typer", "query.execute.joins.query", "client.transactions.atomic.write")
     assert "crescando.query.executor" in modules
     assert not modules & {*libraries, *(f"crescando.{each}" for each in features)}
 

@@ -16,6 +16,7 @@ import numpy as np
 
 from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.column_rows import ROW_NUMBER, ColumnRows
+from crescando.client.data.sorting import permuted, sort_order
 from crescando.common.lazy import lazy_import
 from crescando.compute import kernels
 from crescando.compute.columns.sort_keys import order_keys
@@ -35,12 +36,10 @@ from crescando.roles.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 if TYPE_CHECKING:
-    from crescando.client.data.sorting import permuted, sort_order
     from crescando.compute.expressions.evaluate import matches
     from crescando.compute.scalar.terms import compile_term
     from crescando.expressions.values.spellings import sortable_column
 else:
-    lazy_import(globals(), "crescando.client.data.sorting", "permuted", "sort_order")
     lazy_import(globals(), "crescando.compute.expressions.evaluate", "matches")
     lazy_import(globals(), "crescando.compute.scalar.terms", "compile_term")
     lazy_import(globals(), "crescando.expressions.values.spellings", "sortable_column")

@@ -165,8 +165,8 @@ class OperatorTable[T](LazyTable[T]):
     def __init__(self, entries: Mapping[str, T]) -> None:
         super().__init__(PACKAGE, OPERATORS_BY_MODULE, entries=dict(entries))
         self._operators, self._found = {*self._pending, *entries}, _Memo(super().__getitem__)
-        self.__contains__ = self._operators.__contains__  # type: ignore[method-assign, assignment]
-        self.__getitem__ = self._found.__getitem__  # type: ignore[method-assign, assignment]
+        self.__contains__ = self._operators.__contains__  # type: ignore[method-assign]
+        self.__getitem__ = self._found.__getitem__  # type: ignore[method-assign]
 
     def __setitem__(self, key: str, value: T) -> None:
         super().__setitem__(key, value)
