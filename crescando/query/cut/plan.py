@@ -134,8 +134,6 @@ class CutPlan(SqlPlan):
     is_cut = True
 
     needs_duckdb = may_scan = True
-    has_only_fragments = False
-    """Whether an execution has shown that it copies no tables."""
 
     def __init__(self, context: PlanContext, whole: AnalyticPlan, rewritten: Rewritten | None = None) -> None:
         super().__init__(context)

@@ -96,15 +96,15 @@ class SharedJoin(CutPlan):
                 return distributed is not None and distributed.prefers_fragments
         return False
 
-    def statement(self, params: Params) -> JoinStatement | None:
-        """Return an execution for the `JoinScheduler`, unless it has invalid parameters."""
+    def join_statement(self, params: Params) -> JoinStatement | None:
+        """See `SqlPlan.join_statement`."""
         with suppress(StatementError):
             return JoinStatement(self.template, self.timed_values(params), self._may_be_cut(params))
         return None
 
     def joined(self, run: StatementRun, params: Params) -> Answer | None:
         """Execute the join in storage, or return None."""
-        if run.may_join and (statement := self.statement(params)):
+        if run.may_join and (statement := self.join_statement(params)):
             try:
                 return JoinScheduler.of(run.dispatcher).answer(run.dispatcher, run, statement)
             except LargeResultError:

@@ -33,6 +33,7 @@ from crescando.sql.tree import Parsed
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.query.execute.joins.rounds import JoinStatement
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 """The input of expressions that have no table."""
@@ -77,6 +78,8 @@ class SqlPlan:
         Whether it is a query that only DuckDB can run.
     may_scan : bool
         Whether it is a query that `direct_reads` may accept.
+    has_only_fragments : bool
+        Whether it is a cut, and an execution has shown that it copies no tables.
     has_run : bool
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
     was_direct : bool
@@ -99,6 +102,7 @@ class SqlPlan:
     is_write = False
     needs_duckdb = False
     may_scan = False
+    has_only_fragments = False
     has_run = False
     was_direct = False
     reads_clock = True
@@ -128,6 +132,10 @@ class SqlPlan:
 
     def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
         """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""
+        return None
+
+    def join_statement(self, params: Any) -> JoinStatement | None:
+        """Return an execution for the `JoinScheduler`, if it is a shared join with valid parameters."""
         return None
 
     def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:

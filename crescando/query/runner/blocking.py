@@ -16,8 +16,7 @@ from crescando.query.execute.direct import wait_for
 from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import StatementRun, verified
 from crescando.query.execute.steps import Execute, Finish, Step, Stream, pages_of, steps_of, take_all
-from crescando.query.runner.plan_cache import LiftedPlan, shared_of
-from crescando.query.runner.planner import is_shared_join
+from crescando.query.runner.plan_cache import LiftedPlan
 from crescando.query.runner.queue import Pending
 
 
@@ -57,7 +56,7 @@ def _take(reading: Pending, run: StatementRun, step: Step) -> Any:
 
 
 def _run_plan(run: StatementRun, params: Params, plan: SqlPlan) -> Any:
-    if plan.is_immediate or is_shared_join(shared_of(plan)):
+    if plan.is_immediate or plan.is_shared_join:
         return plan.run(run, params)
     from crescando.query.ddl.statements import Definition
     from crescando.query.ddl.waiting import running_ddl

@@ -25,7 +25,7 @@ from crescando.expressions.binder.normalize import KEY_LENGTH_MAX
 from crescando.query.bind.translate import UNKNOWN_SCHEMA
 from crescando.query.execute.plans import DirectReads, PlanContext, RequestPlan, SqlPlan
 from crescando.query.execute.running import PlannedFor, StatementRun, verified
-from crescando.query.runner.planner import is_cut, plan_statement
+from crescando.query.runner.planner import plan_statement
 from crescando.roles.protocol.requests import ReadInterruptedError
 from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.recent import Probation
@@ -33,6 +33,7 @@ from crescando.sql.tree import Parsed
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
+    from crescando.query.execute.joins.rounds import JoinStatement
     from crescando.query.explain import Explain
     from crescando.query.for_update.query import LockingQuery
 else:
@@ -65,6 +66,7 @@ class LiftedPlan(SqlPlan):
         self.is_immediate, self.may_scan = plan.is_immediate, plan.may_scan
         self.shared, self._text, self.literals = plan, text, literals
         self.functions, self.is_capped = plan.functions, plan.is_capped
+        self.is_shared_join = plan.is_shared_join
         if plan.capped is not None:
             self.capped = LiftedPlan(plan.capped, text, literals, catalog)
 
@@ -88,6 +90,9 @@ class LiftedPlan(SqlPlan):
         if not self.is_immediate:
             return None
         return self.as_written(dispatcher).start(dispatcher, params, needs_handle)
+
+    def join_statement(self, params: Any) -> JoinStatement | None:
+        return None if params else self.shared.join_statement(self.literals)
 
     def direct_reads(self, dispatcher: Dispatcher, params: Any) -> DirectReads | None:
         return None if params else self.shared.direct_reads(dispatcher, self.literals)
@@ -197,7 +202,7 @@ class PlanCache:
                     PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog),
                 )
                 inner = shared.query if isinstance(shared, LockingQuery) else shared
-                if is_cut(shared) or (isinstance(inner, RequestPlan) and inner.is_immediate):
+                if shared.is_cut or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:
@@ -216,9 +221,8 @@ class PlanCache:
             plan = Explain(context, plan_statement) if parsed.is_explain else plan_statement(context)
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
-        is_report = is_cut(plan)
         # Any other long statement without parameters is bulk data and is unlikely to run again.
-        if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or is_report else KEY_LENGTH_MAX):
+        if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or plan.is_cut else KEY_LENGTH_MAX):
             self.cache(_key(parsed.source or parsed.text), plan)
         return plan
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeGuard
+from typing import TYPE_CHECKING
 
 from crescando.catalog.source_refusals import require_faithful
 from crescando.catalog.sources import gap_warnings
@@ -15,8 +15,6 @@ from crescando.sql.tree import DEFINITIONS, WRITES
 from crescando.sql.writing_with import WRITING_WITH
 
 if TYPE_CHECKING:
-    from crescando.query.cut.plan import CutPlan
-    from crescando.query.cut.shared_join import SharedJoin
     from crescando.query.for_update.query import LockingQuery
 else:
     lazy_import(globals(), "crescando.query.for_update.query", "LockingQuery")
@@ -56,13 +54,3 @@ def _plan_by_kind(context: PlanContext) -> SqlPlan:
     from crescando.query.execute.warned import WarnedQuery
 
     return WarnedQuery(context, plan, warnings) if warnings else plan
-
-
-def is_cut(plan: SqlPlan) -> TypeGuard[CutPlan]:
-    """Return whether a plan is a `CutPlan`, without importing that class."""
-    return plan.is_cut
-
-
-def is_shared_join(plan: SqlPlan) -> TypeGuard[SharedJoin]:
-    """Return whether a plan is a `SharedJoin`, without importing that class."""
-    return plan.is_shared_join

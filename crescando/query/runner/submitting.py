@@ -30,15 +30,7 @@ from crescando.query.execute.plans import SqlPlan
 from crescando.query.execute.running import PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.execute.steps import TOO_LARGE, Execute, Finish, PlanSteps, Stream, steps_of
 from crescando.query.runner.blocking import execute, read_large
-from crescando.query.runner.plan_cache import (
-    CACHED_LENGTH_MAX,
-    LiftedPlan,
-    PlanCache,
-    keep_plan,
-    may_be_stale,
-    shared_of,
-)
-from crescando.query.runner.planner import is_cut, is_shared_join
+from crescando.query.runner.plan_cache import CACHED_LENGTH_MAX, PlanCache, keep_plan, may_be_stale, shared_of
 from crescando.query.runner.queue import StatementQueue
 from crescando.sql.bound import Bound, Source
 from crescando.sql.clock import CLOCK, carried
@@ -162,7 +154,7 @@ class Submitter:
         # In a transaction, a query must not see the writes that follow it.
         if not plan.is_write and dispatcher.home is dispatcher:
             return self._start_query(dispatcher, statement, plan)
-        if is_shared_join(shared_of(plan)) and dispatcher.may_bypass():
+        if plan.is_shared_join and dispatcher.may_bypass():
             handle = self._start_query(dispatcher.home, statement, plan)
             # The commit would take the error of the cap for the statement's.
             return handle if plan.is_capped else dispatcher.track(handle)
@@ -194,24 +186,21 @@ class Submitter:
         """Pass a query to the scheduler of shared joins or to a worker, and return its handle."""
         params = detached(statement.params)
         read = carried(partial(self._read, dispatcher, statement, params, plan))
-        if isinstance(plan, LiftedPlan) and not params:
-            params, plan = plan.literals, plan.shared
-        join = plan.statement(params) if is_shared_join(plan) else None
+        join = plan.join_statement(params)
         return self._queue.joins.submit(dispatcher, join, read) if join else read()
 
     def _read(
         self, dispatcher: Dispatcher, statement: Submission, params: Params, plan: SqlPlan
     ) -> StatementHandle:
-        cut = shared_of(plan)
         if is_urgent(params, statement.planned_for):
             pool = WorkerPool(1, "crescando-sql-urgent", is_daemon=True)
-        elif is_cut(cut) and cut.has_only_fragments:
+        elif shared_of(plan).has_only_fragments:
             pool = self._workers.waiters
         else:
             pool = self._workers.readers
 
         def read(run: StatementRun) -> Any:
-            run.may_join = not is_shared_join(cut)
+            run.may_join = not plan.is_shared_join
             return self._plans.retrying(statement.text, run, lambda current: current.run(run, params), plan)
 
         return self._in_pool(pool, dispatcher, statement, read)
