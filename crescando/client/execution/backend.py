@@ -89,33 +89,26 @@ class CachedCatalog(Protocol):
     @property
     def tables(self) -> Mapping[str, TableSchema]:
         """The definitions by name. A change replaces the object, so callers can compare identities."""
-        ...
 
     @property
     def stored(self) -> Any:
         """The `routing.catalog.Catalog`: unfiltered, with drafts, and at least as new as `tables`."""
-        ...
 
     @property
     def pending_changes(self) -> set[Future[Any]]:
         """The requests to create, alter or drop a table that have not completed."""
-        ...
 
     def refresh(self) -> Future[Mapping[str, TableSchema]]:
         """Fetch the current catalog from the leader and cache it."""
-        ...
 
     def current(self) -> Future[Mapping[str, TableSchema]] | None:
         """Return the cached catalog as a completed future, if the leader is known to have no later one."""
-        ...
 
     def note_published(self, tables: Sequence[TableSchema], sender: ProcessId) -> None:
         """Record the definitions of a committed `Drafts.publication`, in case the temporary ones are lost."""
-        ...
 
     def forget_lost(self, namespace: Namespace) -> None:
         """Forget the lost temporary objects of a closed session."""
-        ...
 
 
 class Ddl(Protocol):
@@ -125,31 +118,26 @@ class Ddl(Protocol):
     @ordered
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
         """Create a table; the result is its schema with catalog ids."""
-        ...
 
     @changing
     @ordered
     def drop_table(self, name: str) -> Future[None]:
         """Drop a table."""
-        ...
 
     @changing
     @ordered
     def add_column(self, table: str, column: ColumnDef) -> Future[None]:
         """Add a column; done when the change is stable and the cached catalog shows it."""
-        ...
 
     @changing
     @ordered
     def drop_column(self, table: str, column: str) -> Future[None]:
         """Drop a column; as `add_column`."""
-        ...
 
     @changing
     @ordered
     def rename_column(self, table: str, old: str, new: str) -> Future[None]:
         """Rename a column; as `add_column`."""
-        ...
 
     @changing
     @ordered
@@ -157,7 +145,6 @@ class Ddl(Protocol):
         self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()
     ) -> Future[Mapping[str, TableSchema]]:
         """Replace and drop table definitions at once; refused if one is no longer at its `version`."""
-        ...
 
 
 class Configuration(Protocol):
@@ -165,28 +152,22 @@ class Configuration(Protocol):
 
     def holders(self) -> Future[tuple[ProcessId, ...]]:
         """Fetch the list of storage processes from the leader."""
-        ...
 
     def ring_members(self, scope: Scope = ...) -> Future[tuple[ProcessId, ...]]:
         """Fetch from the leader the storage processes that own key ranges within a scope, by default all."""
-        ...
 
     def borders(self) -> tuple[int, ...]:
         """Return where the ring's key ranges begin, according to the cached configuration, if any."""
-        ...
 
     def has_lost_table(self) -> bool:
         """Return whether a table that a routing plug-in has placed has no responding replica."""
-        ...
 
     @ordered
     def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
         """Make the storage processes retain a table's changes for a feed; done when that is stable."""
-        ...
 
     def set_lock(self, name: bytes, owner: int, is_exclusive: bool | None) -> Future[ProcessId]:
         """Take a named lock or, with None, release it; the result is its holder. A conflict is refused."""
-        ...
 
 
 class Partitioners(Protocol):
@@ -197,7 +178,6 @@ class Partitioners(Protocol):
 
         Unless it `is_fresh`, an earlier success on some rows suffices. Operations are checked in any case.
         """
-        ...
 
 
 class Drafts(Protocol):
@@ -210,7 +190,6 @@ class Drafts(Protocol):
 
         Return the tables afterwards, and the id of the copy for each table that one replaces.
         """
-        ...
 
     @changing
     @ordered
@@ -232,15 +211,12 @@ class Drafts(Protocol):
 
         `sent` completes once later requests can only follow it in the log, or it has failed.
         """
-        ...
 
     def defer_table(self, owner: int, table: TableSchema) -> None:
         """Create a draft's hidden table, which has a reserved id, just before the first operation on it."""
-        ...
 
     def withdraw_tables(self, tables: Sequence[int]) -> None:
         """Undo `defer_table` for those of some tables that no operation has used."""
-        ...
 
     @changing
     @ordered
@@ -253,7 +229,6 @@ class Drafts(Protocol):
         is_mirror: bool = False,
     ) -> Future[Any]:
         """End a draft; see `routing.control.Publish`. A rollback is resent, so no `owner` may be reused."""
-        ...
 
     @changing
     def publication(
@@ -266,7 +241,6 @@ class Drafts(Protocol):
         is_mirror: bool = False,
     ) -> Request:
         """Return the request for `publish` together with writes to tables that the draft holds."""
-        ...
 
 
 class OutOfBand(Protocol):
@@ -274,15 +248,12 @@ class OutOfBand(Protocol):
 
     def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
         """Send ``make_message(request_number)`` to a process; the result is its reply."""
-        ...
 
     def ask_room(self, process: ProcessId) -> Future[int | None]:
         """Ask a storage process how many more bytes of rows it can hold; None stands for any number."""
-        ...
 
     def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
         """Collect each reachable storage process's plan for a request."""
-        ...
 
 
 class Loads(Protocol):
@@ -292,26 +263,21 @@ class Loads(Protocol):
     @ordered
     def begin(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
         """Begin an atomic load; the result is its id, and whether its job has already committed the epoch."""
-        ...
 
     @changing
     def renew(self, load: LoadId) -> Future[None]:
         """Renew a load's lease."""
-        ...
 
     @changing
     def close(self, load: LoadId, attempts: tuple[tuple[int, int], ...]) -> Future[None]:
         """End the staging of a load, in preparation for its commit."""
-        ...
 
     @changing
     def abort(self, load: LoadId) -> Future[None]:
         """Abort a load, discarding its staged rows."""
-        ...
 
     def job_writes(self, table: int, job: str, epoch: int) -> Future[tuple[JobWrite, ...]]:
         """Fetch the records of a job that is known to have committed this epoch or a later one."""
-        ...
 
 
 class Snapshots(Protocol):
@@ -323,43 +289,34 @@ class Snapshots(Protocol):
 
         The result is None if the store cannot serve reads of pins.
         """
-        ...
 
     @ordered
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
         """Pin the tables with these catalog ids for any session; done when the pin is stable."""
-        ...
 
     def confirm(self, pin: PinReplicas) -> Future[Any]:
         """Add the holders to such a pin; done when every range has one, unless it is released before."""
-        ...
 
     def pin_for_pages(self, table: int, load: LoadId | None, lease_s: float) -> Future[PinReplicas | None]:
         """Pin a table, or the rows that a load has staged for it; the result is None without pins."""
-        ...
 
     def ask(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
-        ...
 
     def keep(self, pin: PinReplicas) -> None:
         """Keep a pin that another client has taken, until it is released here."""
-        ...
 
     def restrict(self, pin: PinReplicas, shape: bytes) -> None:
         """Add a reference to a pin, for the pages of one read. Once only such remain, storage narrows it."""
-        ...
 
     def release(self, pin: PinReplicas, shape: bytes = b"") -> None:
         """Release a pin, or its reference for a `shape`; safe to call from a finalizer."""
-        ...
 
     def before_handover(self, method: Callable[[], bool]) -> None:
         """Call a bound method, for as long as its object exists, before a shared directory's holder exits.
 
         The call is in the loop's thread, and returns whether it has begun to read a snapshot.
         """
-        ...
 
 
 class Sequences(Protocol):
@@ -374,7 +331,6 @@ class Sequences(Protocol):
         The promise is already done if the store's reserve suffices. It fails with `SchemaChanged` if the
         column is gone or, with `is_exact`, if the table is found to have a newer version.
         """
-        ...
 
     @changing
     def claim_values(
@@ -387,7 +343,6 @@ class Sequences(Protocol):
         is_tentative: bool = False,
     ) -> Claim:
         """Like `take_values`, but tentative on request, or if `beyond` is ahead of the counter."""
-        ...
 
     def expected_values(
         self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None
@@ -396,32 +351,26 @@ class Sequences(Protocol):
 
         Return None if that is unknown.
         """
-        ...
 
     def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
         """Return the last value that the store has issued and the last that it has reserved, if known."""
-        ...
 
     def counter_states(self) -> Future[dict[tuple[int, int], tuple[int, bool]]]:
         """Fetch `last` and `is_called` of each counter by its ids, less this store's spare values."""
-        ...
 
     @changing
     def set_last_value(
         self, table: int, column: int, last: int, is_called: bool = True, version: int = 0
     ) -> Future[None]:
         """Set a counter as `SetCounter` describes, and then `expire_reserves`."""
-        ...
 
     @changing
     def expire_reserves(self, table: int, column: int) -> Future[None]:
         """Wait until no store issues values that it has reserved before this call."""
-        ...
 
     @changing
     def fix_start(self, table: int, column: int, start: int) -> Future[None]:
         """Create the counter of an unused sequence; refused if there is one."""
-        ...
 
 
 class Backend(Protocol):
@@ -450,22 +399,18 @@ class Backend(Protocol):
     @property
     def in_flight(self) -> int:
         """The number of submitted data operations without an outcome."""
-        ...
 
     @property
     def stop_reason(self) -> str:
         """Why no operation can succeed any more; empty while one can."""
-        ...
 
     @property
     def request_bytes_max(self) -> int:
         """The size limit of one request, which the caller must enforce."""
-        ...
 
     @property
     def returned_bytes_max(self) -> int | None:
         """The size of returned rows that storage can safely send at once; None if there is no limit."""
-        ...
 
     def submit_batch(
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
@@ -477,30 +422,24 @@ class Backend(Protocol):
 
         Raises `ClosedError` if the session or store is closed.
         """
-        ...
 
     @property
     def event_loop(self) -> AbstractEventLoop:
         """The store's event loop, in which nothing may block."""
-        ...
 
     @property
     def n_writes(self) -> int:
         """A count that grows whenever a write is submitted."""
-        ...
 
     @property
     def last_number(self) -> int:
         """The number of the latest operation."""
-        ...
 
     def is_in_flight(self, number: int) -> bool:
         """Return whether an operation has been submitted and has no outcome."""
-        ...
 
     def take_number(self) -> int:
         """Return the number of an operation that is not submitted."""
-        ...
 
     def read_now(
         self, shape: Shape, parameters: tuple[Any, ...], after: int | None = None
@@ -510,7 +449,6 @@ class Backend(Protocol):
         Return None if the read needs the log, or if a request that it must follow is in flight: any one, or
         an operation up to the number `after`.
         """
-        ...
 
     def scan_now(self, reads: Reads, is_ordered: bool) -> DirectScan | None:
         """Start sequential reads of one state in this process; they may run in this thread for a millisecond.
@@ -518,128 +456,102 @@ class Backend(Protocol):
         Return None if they need the log, or if they must follow (`is_ordered`) a request that is in flight.
         Their aggregates are final, and cannot be merged with others.
         """
-        ...
 
     def watch(self, tables: Sequence[int]) -> Callable[[], bool] | None:
         """Return a test of whether all reads that start from now on have found some tables unchanged.
 
         Return None unless this process has the only replica.
         """
-        ...
 
     def approximate_rows(self, table: int) -> int | None:
         """Return a table's row count for planning, or None unless this process has its only replica."""
-        ...
 
     def throttle(self) -> None:
         """Apply backpressure between batches: block a thread that is far ahead of the store's loop.
 
         In an event loop, which must not block, it does nothing.
         """
-        ...
 
     def hand_over(self, work: Callable[[], object]) -> None:
         """Run work on shared state in the store's thread, where no interrupt can stop it half way.
 
         Calling `work` twice must be harmless.
         """
-        ...
 
     def call_later(self, seconds: float, callback: Callable[[], Any]) -> None:
         """Run a callback after a delay; safe to call from a finalizer."""
-        ...
 
     def flush(self, number: int = 0) -> None:
         """Send queued operations now, unless operation `number`, which the caller awaits, has been sent."""
-        ...
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """Fail unfinished reads and unsent writes with `ReadCancelledError`; a sent write proceeds."""
-        ...
 
     @property
     def catalog(self) -> CachedCatalog:
         """The cached catalog."""
-        ...
 
     @property
     def ddl(self) -> Ddl:
         """The changes of definitions."""
-        ...
 
     @property
     def config(self) -> Configuration:
         """The rest of the cluster's configuration."""
-        ...
 
     @property
     def partitioners(self) -> Partitioners:
         """The checks of partitioner plug-ins."""
-        ...
 
     @property
     def drafts(self) -> Drafts:
         """The DDL of transactions."""
-        ...
 
     @property
     def out_of_band(self) -> OutOfBand:
         """The requests to individual processes."""
-        ...
 
     @property
     def loads(self) -> Loads:
         """The control of atomic loads."""
-        ...
 
     @property
     def snapshots(self) -> Snapshots:
         """The pins of transactions, statements and tickets."""
-        ...
 
     @property
     def sequences(self) -> Sequences:
         """The counters of sequences and identity columns."""
-        ...
 
     @property
     def process(self) -> ProcessId | None:
         """The session's identity in the cluster. Its named locks have ended if this has changed."""
-        ...
 
     @property
     def is_remote(self) -> bool:
         """Whether it has connected to a cluster or a served store, whose processes may end at any time."""
-        ...
 
     def is_guest(self) -> bool:
         """Return whether another process holds its shared directory, and so may end without warning."""
-        ...
 
     def session_timeout(self, timeout_s: float) -> float:
         """Return a timeout, or a `DefaultTimeout` that watches this cluster in place of another."""
-        ...
 
     def is_silent(self, process: ProcessId) -> bool:
         """Return whether a storage process has not responded for so long that another should be asked."""
-        ...
 
     def outage(self) -> Exception | None:
         """Return the error to report if the cluster is known to be unavailable."""
-        ...
 
     @property
     def long_tables(self) -> Mapping[int, TableProfile]:
         """What the storage processes have reported of their long tables, by id."""
-        ...
 
     def responding_storages(self) -> list[ProcessId]:
         """Return the storage processes that are connected and not silent."""
-        ...
 
     def close(self, timeout_s: float) -> None:
         """Refuse new work, wait up to `timeout_s` for the rest, and leave the cluster."""
-        ...
 
 
 PARTS: dict[str, type] = {

@@ -135,11 +135,9 @@ class Gate(Protocol):
 
     def admit(self, batch: TokenBatch) -> None:
         """Pass operations to `ClientDriver.request`, now or later, or fail them."""
-        ...
 
     def hold(self, start: Callable[[], object], done: Future[Any] | None) -> bool:
         """Queue a call behind the held work, if there is any. It is dropped if `done` completes first."""
-        ...
 
 
 class ClientDriver:
