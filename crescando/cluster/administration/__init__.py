@@ -1,5 +1,5 @@
 """Plans, moves, status and events of a running cluster.
 
 Entry point: `api.Administration`.
-Reading order: api, requests, plans, moves, status, events.
+Reading order: api, services, requests, plans, moves, status, events.
 """

@@ -1,5 +1,5 @@
 """Vectorized evaluation of expressions and aggregates.
 
 Entry point: `evaluate`.
-Reading order: values, frame, evaluate, fused, aggregate, grouping.
+Reading order: values, frame, evaluate, fused, states, aggregate, grouping.
 """

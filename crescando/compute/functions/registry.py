@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crescando.catalog.datatypes import STORED_AS
 from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
-from crescando.common.lazy import LazyTable
-from crescando.compute.functions.stored import exact_number
+from crescando.common.lazy import LazyTable, lazy_import
 from crescando.compute.statement.function_tables import (
     OPERATORS_BY_MODULE,
     OTHER_NAMES_BY_MODULE,
@@ -35,6 +34,9 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     from crescando.compute.expressions.values import Value
+    from crescando.compute.functions.stored import exact_number
+else:
+    lazy_import(globals(), "crescando.compute.functions.stored", "exact_number")
 
 VARIADIC_MAX = 101
 

@@ -7,15 +7,24 @@ slices, so that heartbeats continue: a stalled destination can leave 100,000 ins
 This module knows nothing of connections and sends nothing.
 """
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from crescando.common.lazy import lazy_import
 from crescando.routing.base import Config
 from crescando.routing.ecast.backlog import Backlog, RefusedInstances
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import InstanceBatch, StableUpTo
 from crescando.routing.ecast.mseq import LearnedBatch, MessageRun, MSeq
 from crescando.routing.ecast.notices import follower_notice
-from crescando.routing.ecast.snapshot import RouterSnapshot, restore, take_snapshot
 from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.types import ProcessId
+
+if TYPE_CHECKING:
+    from crescando.routing.ecast.snapshot import RouterSnapshot, restore, take_snapshot
+else:
+    lazy_import(globals(), "crescando.routing.ecast.snapshot", "restore", "take_snapshot")
 
 
 class RouterLog[C: Config]:
