@@ -5,7 +5,8 @@ belongs to a `Party`, so all kinds form one graph.
 
 Invariants:
 
-- A deadlock is a cycle of waits for holders. Its victim is the wait that has begun last.
+- A deadlock is a cycle of waits for holders. Its victim is the wait that has begun last. These queues only
+  find the cycle; `client.locks.table` and the manager's `deadlocks` choose the victim.
 - A request for a table or an advisory key also stays behind earlier conflicting requests, except those that
   wait for it. As in PostgreSQL, one for a row waits only for its holders.
 - While a holder has the *gate* of a table, no other is granted a name in that table.

@@ -1,8 +1,9 @@
-"""The log and the checkpoints of one storage process; runs in its scan thread.
+"""The write-ahead log and the checkpoints of one storage process; runs in the thread of each cycle.
 
 A cycle's writes are logged after they execute and before any result leaves the process. An operation
 that stops the engine is therefore never replayed. A checkpoint is due when the log is too large or too slow
-to replay (`spec.Durability`); the disk's thread writes it from a snapshot.
+to replay (`spec.Durability`). `roles.storage.persistence` starts it, and the disk's thread writes it from a
+snapshot.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -79,7 +79,7 @@ class JournalStatus(msgspec.Struct, frozen=True):
 
 
 class Journal(Protocol):
-    """The disk of one storage process. Only the scan thread calls it; any error stops the process."""
+    """The disk of one storage process. Only the running cycle calls it; any error stops the process."""
 
     @property
     def is_waiting(self) -> bool:

@@ -1,5 +1,7 @@
 """Execute a few operations that name their rows, without the fixed cost of a cycle.
 
+Here a *cycle* is a `cycle.Cycle`, one pass over a table, and not the storage process's cycle around it.
+
 `ScanEngine` tries this first. Every operation must be one of `key_statements` or `row_inserts`; otherwise the
 whole batch goes to a cycle. Consecutive operations of one sender and shape form a *run*, whose rows are read
 and written together. Expressions are evaluated on Python values, since NumPy's cost per call dominates for a
