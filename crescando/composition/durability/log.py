@@ -14,10 +14,10 @@ import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from operator import attrgetter
-from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
+from zlib_ng.zlib_ng import crc32
 
 from crescando.catalog.differences import changes, differing
 from crescando.composition.durability.disk import Disk, ReadableDisk

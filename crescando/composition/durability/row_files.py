@@ -7,9 +7,9 @@ The files therefore take at most twice the space of their content.
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from zlib import crc32
 
 import numpy as np
+from zlib_ng.zlib_ng import crc32
 
 from crescando.composition.durability.disk import Disk, ReadableDisk
 from crescando.composition.durability.format import Extent, Extents
