@@ -33,8 +33,8 @@ def expand_ranges(starts: I64, counts: I64) -> I64:
 
 
 def sorted_distinct[T: np.integer[Any]](integers: NDArray[T]) -> NDArray[T]:
-    """Return `np.unique` of a vector of integers. That function imports `numpy.ma`, which is slow."""
-    ordered = np.sort(integers)
+    """Return `np.unique` of an array of integers. That function imports `numpy.ma`, which is slow."""
+    ordered = np.sort(integers, axis=None)
     is_first = np.ones(len(ordered), np.bool_)
     is_first[1:] = ordered[1:] != ordered[:-1]
     return ordered[is_first]

@@ -59,7 +59,7 @@ class LookupTables:
         """Return the value of each row's key in the table of the row's operation."""
         wanted, owners = np.broadcast_arrays(key.data, operations)
         key, indices = key.broadcast(len(wanted)), np.full(len(wanted), self._null, np.int64)
-        for operation in sorted_distinct(operations).tolist():
+        for operation in sorted_distinct(np.asarray(operations)).tolist():
             keys, value_indices = self._sorted[operation]
             if len(keys):
                 rows = np.flatnonzero((owners == operation) & key.known())
