@@ -37,7 +37,9 @@ def read_type(cursor: TokenCursor) -> DataType:
         word = "varchar"
     elif cursor.accept("blob sub_type text"):
         word = "text"
-    elif not cursor.accept("double precision"):
+    elif cursor.accept("double precision"):
+        cursor.accept("precision")  # Views that 0.2.0 stored can have the word twice.
+    else:
         cursor.take()
     name, sizes = _TYPES[word], list[int]()
     while cursor.accept(",") if sizes else not cursor.accept("( )") and cursor.accept("("):

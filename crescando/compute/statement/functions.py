@@ -443,7 +443,7 @@ def result_type(op: str, arg_types: Types, target: DataType | None = None) -> Da
         if not can_cast(arg_types[0], target):
             raise TypeMismatchError(f"cannot cast {arg_types[0].value} to {target.value}", sqlstate="42846")
         return target
-    operator = OPERATORS.get(op)
+    operator: AllowedOperator | None = OPERATORS.get(op)
     if operator is None:
         raise TypeMismatchError(f"unknown operator or function {op!r}")
     least, most = operator.arity

@@ -33,7 +33,6 @@ from crescando.sql.tree import Parsed
 
 if TYPE_CHECKING:
     from crescando.client.execution.answer_stream import AnswerStream
-    from crescando.query.execute.joins.rounds import JoinStatement
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 """The input of expressions that have no table."""
@@ -134,8 +133,8 @@ class SqlPlan:
         """Bind a query without blocking; return None or raise `StatementError` if it needs the log."""
         return None
 
-    def join_statement(self, params: Any) -> JoinStatement | None:
-        """Return an execution for the `JoinScheduler`, if it is a shared join with valid parameters."""
+    def join_statement(self, params: Any) -> Any:
+        """Return a `JoinStatement` for the `JoinScheduler` if it is a shared join with valid parameters."""
         return None
 
     def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
