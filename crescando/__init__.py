@@ -35,8 +35,6 @@ The other packages are:
 ``docs/developers/internals/architecture.md`` shows their order, and follows a write and a join through them.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from importlib import import_module

@@ -8,8 +8,6 @@ A factory that is passed as an object is named by its import path. If a notebook
 denotes the latest definition, but an open store keeps the one that it was given.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

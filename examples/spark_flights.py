@@ -6,8 +6,6 @@ by key lookup, extracts a snapshot to Parquet, and queries it with ordinary Data
 runs in the store. Finally, `flights_by_pandas.py` repeats the work in pandas and compares every value.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import os

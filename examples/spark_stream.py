@@ -5,8 +5,6 @@ streaming query maintains a copy in Parquet. The query is stopped, misses furthe
 restarted from its checkpoint. Finally, the copy is compared with the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

@@ -3,8 +3,6 @@
 The layer order is in ``.importlinter``. Each rule takes source text, so that a test can plant a violation.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass

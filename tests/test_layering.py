@@ -1,7 +1,5 @@
 """The layers stay apart: every module is checked, and every rule is shown to be able to fail."""
 
-from __future__ import annotations
-
 import configparser
 import shutil
 import subprocess

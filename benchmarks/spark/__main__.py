@@ -3,8 +3,6 @@
 The method is described in docs/developers/benchmarks/distributed.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Parquet files in memory, as Spark writes and reads them."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -5,8 +5,6 @@ loads have two connections, of two transactions, and extracts too, each of which
 table's pages. Java's driver is Debian's.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from itertools import pairwise

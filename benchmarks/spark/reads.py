@@ -1,7 +1,5 @@
 """Ordinary DataFrame code on the loaded tickets, and a lookup against a join."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Mapping

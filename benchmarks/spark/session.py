@@ -4,8 +4,6 @@ Rules of the file: everything is on loopback and in memory; nothing of the user'
 own Spark configuration is changed, and its workers run this interpreter.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -4,8 +4,6 @@ Rules of the file: a load is over when everything is there for others to read; a
 extract is over when Spark has had every value of every row.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, ClassVar
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """A cluster of processes over mutual TLS, loaded and extracted through its data source."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@ A process that starts after the cluster joins with its first message, and receiv
 log position. A storage process is then a standby until a move assigns it key ranges.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import TYPE_CHECKING

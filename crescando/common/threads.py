@@ -4,8 +4,6 @@ Signal handlers run in the main thread, and can raise there after any call. Fina
 triggers a garbage collection, including the store's own.
 """
 
-from __future__ import annotations
-
 import _thread
 import gc
 import sys

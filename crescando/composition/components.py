@@ -1,7 +1,5 @@
 """Resolve a cluster's settings to plug-ins (`crescando.registry`), and instantiate them on request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ that thread is idle, a brief cycle runs in the loop itself, which saves two thre
 Except for `identify`, `checkpoint` and `on_direct_fault`, methods must be called in the loop's thread.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress

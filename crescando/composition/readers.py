@@ -7,8 +7,6 @@ nanosecond.
 Benchmark for the thresholds: ``bench-dashboards``.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial

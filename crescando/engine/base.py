@@ -7,8 +7,6 @@ the physical layout.
 Each operation has a *scope*: the key ranges for which this process reports its result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 

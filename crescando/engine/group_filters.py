@@ -4,8 +4,6 @@ The client applies its clauses again, so keeping too many groups is harmless. Th
 fails, since the client reports the error, and where the order of a type is not known here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ An engine has a *capability* if it implements every method of that protocol. Usi
 `CapabilityError`, or fails the load step. The built-in engines are not wrapped.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Collection, Sequence
 from functools import partial

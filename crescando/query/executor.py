@@ -4,8 +4,6 @@ They take translated statements, from `postgres.executor` or from a server, and 
 a statement takes the steps in `execute.steps`. `runner` has the parts that an `Executor` is composed of.
 """
 
-from __future__ import annotations
-
 from asyncio import _get_running_loop
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

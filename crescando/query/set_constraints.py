@@ -1,7 +1,5 @@
 """SET CONSTRAINTS: finds the constraints that the statement names, and switches their mode."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Convert results to exactly the Arrow types that Spark expects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from inspect import signature
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ would then read the wrong table. The options therefore use a key that Spark trea
 omits from tables created from a query and, since Spark 4.3, from every frame.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

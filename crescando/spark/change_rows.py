@@ -1,7 +1,5 @@
 """The rows of a change stream: their Spark schema, and the conversion of feed batches to Arrow."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ replay. The following micro-batch starts at the original's end and must be corre
   only if the end's token is invalid, in which case the following micro-batch is a snapshot.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -7,8 +7,6 @@ Invariants:
 - A forked child never uses its parent's connections.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

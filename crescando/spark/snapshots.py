@@ -3,8 +3,6 @@
 A pin is a log entry (RB13 §5.4), so they see the rows at its log position regardless of later writes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress

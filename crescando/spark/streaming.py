@@ -10,8 +10,6 @@ distinguished from a new micro-batch with an old number, as after a checkpoint w
 fingerprint therefore holds the time at which Spark planned the micro-batch, in place of its second digest.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ The option ``query`` becomes a view that is not stored, so both are read in the 
 an unsized ``numeric``, so means and sums of ``bigint`` get the types that they have in data frames.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ attempts whose results Spark kept. A task returns invalid data as a result inste
 not help, and the driver should report the error.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -3,8 +3,6 @@
 Names and values are PostgreSQL's. The rows exist only in the client; these tables have negative ids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 

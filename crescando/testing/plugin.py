@@ -4,8 +4,6 @@ Mark a test with ``@pytest.mark.order_seeds(200)`` and call the ``simulate_order
 `Scenario`. It runs that many seeds and reports the minimal fault schedule of the first one that fails.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial

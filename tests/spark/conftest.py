@@ -4,8 +4,6 @@ All tests here are run by one worker (a session costs seconds), and are skipped
 with the reason where there is no Java or no pyspark.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import signal

@@ -1,7 +1,5 @@
 """Loads under failures: of tasks, workers, storage processes and moves; all rows once, or none."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """The pipeline of the examples gives what pandas makes of the raw files, and tells when it does not."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Look-ups: columns of a table beside a frame's rows, in order, NULL where there is no such key."""
 
-from __future__ import annotations
-
 import random
 from decimal import Decimal
 from typing import TYPE_CHECKING

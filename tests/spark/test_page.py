@@ -1,7 +1,5 @@
 """The page about Spark keeps its word: its blocks run, in order, in the session of all tests."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

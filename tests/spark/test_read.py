@@ -1,7 +1,5 @@
 """Reads: what is there, all of it, at one position."""
 
-from __future__ import annotations
-
 import datetime
 import random
 import threading

@@ -1,7 +1,5 @@
 """``readStream.format("crescando")`` in Spark: checkpoints, replays and errors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """A stream's epochs are shown once each, whatever is started again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Writes: every kind of them, once and whole; and what cannot be written, told in one line."""
 
-from __future__ import annotations
-
 import datetime
 import threading
 from decimal import Decimal

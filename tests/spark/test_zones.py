@@ -1,7 +1,5 @@
 """Instants are the same in every zone: of the session, of the JVM, of the Python processes."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import time

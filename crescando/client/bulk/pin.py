@@ -4,8 +4,6 @@ A pin is ordered in the log after its session's earlier operations, and the back
 each storage process holds (`composition.backend.snapshots`). `part_reader` reads the parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType

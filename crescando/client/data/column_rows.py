@@ -1,7 +1,5 @@
 """Evaluates bound expressions on columns that the client holds."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -5,8 +5,6 @@ A `Backend` submits data operations itself, and has a part for each other kind o
 from which a read-only session and `SessionOrder` learn what they must intercept.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial

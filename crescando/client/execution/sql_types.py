@@ -1,7 +1,5 @@
 """The declared types of what ``sql`` and ``sql_nowait`` return."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -20,8 +20,6 @@ Invariants:
   deadlock, and successive turns become long enough for any attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from itertools import count

@@ -5,8 +5,6 @@ submission order, in whichever thread or task submits or waits for one. The stor
 never evaluates a row for a transaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@
 `starvation` for why other sessions cannot abort every attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable

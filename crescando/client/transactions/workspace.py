@@ -1,7 +1,5 @@
 """The state of one transaction: its view of each table, its locks, and the schema versions it depends on."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ polls it. Its outcome comes from the supervisors' events or, if they do not resp
 Config.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ The leader supplies the Config, and storage processes report data sizes and tran
 and `compare` change anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ Addresses are keyed by role and node name, not by incarnation. They are not trus
 authenticates the peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Find the certificates of nodes and clients, issuing them if the CA's key is on this host."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 `NodeClient` is used inside an event loop. The functions block and run their own loop, for the CLI.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -10,8 +10,6 @@ waits for its locks. Two hand-overs keep the caller's own order:
 A subsession is one client. Its block follows the object, and uses the subsession's own executors.
 """
 
-from __future__ import annotations
-
 import logging
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Creates the executors of a session, transaction or snapshot on first use, since they load the parsers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

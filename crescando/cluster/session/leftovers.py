@@ -4,8 +4,6 @@ Both finish their pending writes first, and those wait for locks without a deadl
 waits for is left alone, since an exit handler may still commit it.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

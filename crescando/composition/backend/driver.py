@@ -8,8 +8,6 @@ Invariants:
 - Every `Pending` and future is resolved exactly once.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

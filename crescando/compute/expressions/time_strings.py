@@ -1,7 +1,5 @@
 """Prints many times and intervals at once: as casts do, or in patterns whose fields have a fixed width."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

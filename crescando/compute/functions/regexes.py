@@ -3,8 +3,6 @@
 Each has a read-only twin, ``collated_NAME``, which takes a collation after the pattern.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import replace

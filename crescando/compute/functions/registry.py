@@ -1,7 +1,5 @@
 """`Function`, which describes a scalar function to every layer, and the tables that `register` fills."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass

@@ -4,8 +4,6 @@ One pass of automata serves all patterns. Where they only approximate a pattern,
 they accept. Arrow's build of it takes a whole array, and so runs without the interpreter's lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any

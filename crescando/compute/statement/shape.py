@@ -7,8 +7,6 @@ immutable and canonical.
 Decoding does not validate: `crescando.engine.validate` checks every received tree before use.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterator, Sequence

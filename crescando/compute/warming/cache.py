@@ -6,8 +6,6 @@ process. Until then it uses that module's NumPy kernels. Once all are compiled, 
 subdirectory, which later processes load instead.
 """
 
-from __future__ import annotations
-
 import errno
 import importlib.util
 import itertools

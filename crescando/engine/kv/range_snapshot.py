@@ -3,8 +3,6 @@
 A snapshot references the immutable rows of its key ranges, and converts a chunk to columns on request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 

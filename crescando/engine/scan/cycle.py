@@ -13,8 +13,6 @@ scan, and runs outside a cycle; see `write.splitting`.
 Benchmark for the threshold: ``bench-engine``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING

@@ -8,8 +8,6 @@ one fails alone, or with its transaction.
 Benchmarks for the thresholds: ``bench-application``, ``bench-shared`` and ``bench-joins``.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import (
     Callable,

@@ -16,8 +16,6 @@ Invariants:
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Answer the reads of a batch in cycles that leave the table unchanged, within the memory that is free."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -3,8 +3,6 @@
 Senders are reported in order of first appearance, so equal batches produce equal output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The one cache of an engine's plans: an entry per shape, with what each executor has prepared for it."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ much is abandoned; `reading_cycles` repeats it for each half of them. Every cycl
 which covers laying out its results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 

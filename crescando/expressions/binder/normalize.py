@@ -6,8 +6,6 @@ checked when the parameters are filled. The functions that replace constants wit
 in the same order as those that extract them. An `Uncacheable` statement is bound at every call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from copy import replace
 from types import NoneType

@@ -5,8 +5,6 @@ shape that engines execute, and the source (`Slot`) of each parameter. `Prepared
 shape passes the engine's validator here, so errors are reported before anything is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from itertools import chain, groupby

@@ -5,8 +5,6 @@ values are integers, so ``f(at) > x`` is ``f(at) >= x + 1``, and the other compa
 Calendar functions and time zones are inverted here, and the arithmetic on epochs below them in `epochs`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import partial

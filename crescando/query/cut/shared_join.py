@@ -1,7 +1,5 @@
 """A cut whose only fragment is the whole query, as a shared join."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 

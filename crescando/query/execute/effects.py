@@ -4,8 +4,6 @@
 needs this below a join or an aggregate runs first, and its rows replace it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from copy import copy

@@ -1,7 +1,5 @@
 """The clauses of a grouped or DISTINCT query that the client evaluates, once the groups are complete."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """Base classes of SQL plans. A plan is a statement resolved for one catalog; `steps` describes its use."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence, Sized
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The deadline and cancellation of a running statement, and the handles of statements with several steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 

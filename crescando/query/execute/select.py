@@ -4,8 +4,6 @@ Storage processes filter, project, group and aggregate. HAVING, expressions over
 order are evaluated in the client, where the groups are complete, as is a SELECT without FROM.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import replace
 from functools import partial

@@ -4,8 +4,6 @@ A query is first sent *capped*, as an ordinary read that storage gives up once i
 rows. A small result thus costs nothing extra. A large one is read again, page by page from a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

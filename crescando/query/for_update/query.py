@@ -1,7 +1,5 @@
 """Plans a query that has locking clauses at any depth."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import cached_property

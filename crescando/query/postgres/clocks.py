@@ -1,7 +1,5 @@
 """The time zones and search paths of embedded sessions, and the start of their transactions."""
 
-from __future__ import annotations
-
 from functools import partial
 from time import time
 from typing import TYPE_CHECKING, NamedTuple, cast

@@ -4,8 +4,6 @@ A translation runs only on the definitions that it was made for. If one of them 
 no effect, and the statement is translated again.
 """
 
-from __future__ import annotations
-
 import re
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence

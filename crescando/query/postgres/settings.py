@@ -1,7 +1,5 @@
 """SET, RESET and SHOW in embedded sessions, apart from the settings of `clocks` and of transactions."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from crescando.client.data.answer import Answer

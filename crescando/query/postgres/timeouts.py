@@ -1,7 +1,5 @@
 """``lock_timeout`` and ``statement_timeout`` in embedded sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast

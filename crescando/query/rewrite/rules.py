@@ -13,8 +13,6 @@ To add a rule:
    example, but no type or result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ Between BEGIN and its end, statements go to the transaction's dispatcher. A disp
 transaction if it is not its own `home`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache, partial

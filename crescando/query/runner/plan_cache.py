@@ -4,8 +4,6 @@ Statements that differ only in their literals share one plan, which takes those 
 ``WHERE id = 1`` and ``WHERE id = 2`` each get a `LiftedPlan` around the plan of ``WHERE id = $1``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from contextlib import suppress

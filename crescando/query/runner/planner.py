@@ -1,7 +1,5 @@
 """Chooses the planner for a parsed statement: that of DDL, of writes or of queries."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from crescando.catalog.source_refusals import require_faithful

@@ -4,8 +4,6 @@ Statements that write, or need a fresh catalog, share one queue with one worker.
 queue until it is empty, so that a session reads its own writes. Queries run concurrently in `QueryWorkers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -19,8 +19,6 @@ Invariants:
 - Without a router quorum, only basic reads and reads of pins are accepted, and unstable operations fail.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """A storage process's part in a comparison of replicas (`routing.comparison`)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress

@@ -12,8 +12,6 @@ Invariants:
 - Clients open their own connections, because they do not listen. Each ping lists the supervisors for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar

@@ -7,8 +7,6 @@ slices, so that heartbeats continue: a stalled destination can leave 100,000 ins
 This module knows nothing of connections and sends nothing.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from crescando.common.lazy import lazy_import

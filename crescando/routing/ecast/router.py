@@ -14,8 +14,6 @@ Invariants:
 - A router of another cluster epoch is ignored, although it may have the name of a member.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ A read that fails here is left to the tasks and to Spark. They report the error,
 the meaning that the session's settings require.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import pickle

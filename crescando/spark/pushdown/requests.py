@@ -1,7 +1,5 @@
 """What the optimizer rule sends to the `planner`, as JSON."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Literal
 

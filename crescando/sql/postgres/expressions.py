@@ -1,7 +1,5 @@
 """Binds expressions: resolves their names and gives each its PostgreSQL type."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A body that is one expression becomes an expression of the caller, and any other
 bound with the caller's `used`, so the privileges on its tables are checked like the caller's own.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Binds INSERT, UPDATE and DELETE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial

@@ -1,7 +1,5 @@
 """``crescando certs``: create a CA, and issue, check and renew TLS certificates, using `certificates`."""
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import json

@@ -5,8 +5,6 @@
 consensus plug-in. ``docs/reference/cli.md`` lists the exit statuses.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

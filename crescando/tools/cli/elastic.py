@@ -6,8 +6,6 @@
 ``verify`` compares the replicas, and ``min-replicas`` sets how many a write needs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """``add-node``: add a storage node to the cluster file, have it started, and give it rows."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Progress bars on standard error, which disappear when they end."""
 
-from __future__ import annotations
-
 from threading import Lock
 from typing import TYPE_CHECKING
 

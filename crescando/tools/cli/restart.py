@@ -4,8 +4,6 @@ This module chooses how a node is restarted. `RollingRestart` orders the nodes (
 the leader last), waits for readiness after each and stops at the first failure. The timeout is per node.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """``crescando upgrade`` and ``crescando upgrade finalize``; see `cluster.nodes.launch.upgrade`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from typing import TYPE_CHECKING, Any

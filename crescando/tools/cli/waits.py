@@ -1,7 +1,5 @@
 """The table in which ``top`` shows who waits for whom."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

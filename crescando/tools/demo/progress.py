@@ -1,7 +1,5 @@
 """Progress reporting for the demo: terminal bars, or nothing with ``--json``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol

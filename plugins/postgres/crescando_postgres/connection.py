@@ -1,7 +1,5 @@
 """One client connection: startup, authentication, framing and flow control."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import secrets

@@ -5,8 +5,6 @@ The ``parse_*`` functions take the body of a frontend message, without its kind 
 functions and the byte constants give complete backend messages.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple

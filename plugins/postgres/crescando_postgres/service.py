@@ -1,7 +1,5 @@
 """The command as a service: its event loop, signals, access for backups, reloading and systemd."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -5,8 +5,6 @@ depends on no earlier read, so it does not conflict with concurrent writes and t
 client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain

@@ -14,8 +14,6 @@ Invariants:
   it. The store's threads advance it, one at a time, and never wait.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Sequence

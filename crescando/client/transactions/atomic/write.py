@@ -10,8 +10,6 @@ if it needs a `preparation`, its `returned_size` must be measured first, or it m
 So does one that is plain except for a global key; see `_is_partial`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial

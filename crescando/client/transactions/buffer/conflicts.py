@@ -4,8 +4,6 @@ These are inserts with `Arbiters`, and upserts that omit a column with a default
 ordinary writes, by reads that the commit validates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The savepoints of a transaction: positions in the undo logs of its overlays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

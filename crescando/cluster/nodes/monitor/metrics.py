@@ -1,7 +1,5 @@
 """Prometheus metrics, derived on each scrape from the counters that processes already keep."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

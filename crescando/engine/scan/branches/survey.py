@@ -4,8 +4,6 @@ A description has a sample only after a small write has needed an estimate, and 
 Loads and writes by key therefore cause none to be sent.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any

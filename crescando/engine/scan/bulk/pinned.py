@@ -8,8 +8,6 @@ page needs. The scan thread can run cycles between any two calls.
 Benchmark for the threshold: ``bench-spark``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace

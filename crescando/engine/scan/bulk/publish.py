@@ -6,8 +6,6 @@ segments of new rows are then attached to the table without copying.
 `staging` calls `commit` or, if conflicts must fail the load, `seal` to reserve the keys and later `publish`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 

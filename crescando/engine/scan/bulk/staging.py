@@ -4,8 +4,6 @@ Staged rows are validated on arrival, and kept in segments that scans do not see
 module makes them visible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

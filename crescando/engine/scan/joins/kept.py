@@ -14,8 +14,6 @@ Invariants:
 Benchmark for the threshold: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import ref

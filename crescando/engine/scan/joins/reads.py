@@ -1,7 +1,5 @@
 """Admit the joins that an engine receives, and keep their indexes and copies of tables."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, cast

@@ -4,8 +4,6 @@ Nothing is executed: the matchers are built as for a batch of one, and selectivi
 In a larger batch the engine may choose differently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ range that contains many strings, their ranks in sort order. Several columns sha
 Benchmarks for the thresholds: ``bench-engine`` and ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

@@ -5,8 +5,6 @@ delimit the interval. Such an expression can fail only towards the ends of its d
 if it succeeds at the least and the greatest.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np

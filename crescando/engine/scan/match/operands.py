@@ -5,8 +5,6 @@
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 

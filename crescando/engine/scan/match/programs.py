@@ -11,8 +11,6 @@ together.
 Benchmark for the thresholds: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -3,8 +3,6 @@
 Benchmark for the threshold: ``bench-dashboards``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ be scanned first, and then looked up among the groups of that scan.
 Benchmarks for the thresholds: ``bench-tenants`` and ``bench-joins``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """Keep the states of an engine's tables, and begin the executions of programs on the current ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from weakref import ref

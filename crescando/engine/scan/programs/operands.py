@@ -5,8 +5,6 @@ Instructions are used only where they cannot fail on any row within the guarded 
 Benchmark for the threshold: ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial, reduce
 from math import gcd

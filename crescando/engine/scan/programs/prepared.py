@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-shared``, ``bench-dashboards`` and ``bench-refresh``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any

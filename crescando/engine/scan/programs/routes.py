@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-joins`` and ``bench-refresh``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 

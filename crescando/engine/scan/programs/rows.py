@@ -3,8 +3,6 @@
 Benchmarks for the thresholds: ``bench-dashboards`` and ``bench-shared``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

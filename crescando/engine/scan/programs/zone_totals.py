@@ -1,7 +1,5 @@
 """Answer ``count(*)``, ``min`` and ``max`` of a whole table from its row counts and zone bounds."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import numpy as np

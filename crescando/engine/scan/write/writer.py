@@ -8,8 +8,6 @@ Invariants:
 - Counts are kept per key range, so that any replica can report any of its ranges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

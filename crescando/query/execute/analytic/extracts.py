@@ -3,8 +3,6 @@
 One table is fetched by an ordinary read. Several tables, or a read that is too large, use a pin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

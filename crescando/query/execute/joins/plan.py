@@ -1,7 +1,5 @@
 """Describes a shared join for EXPLAIN."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

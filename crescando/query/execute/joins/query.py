@@ -5,8 +5,6 @@ aggregate or name a key; other queries are cut. Each subquery that the rules hav
 It becomes a table with a `Body`, unless it is only a part of an inner join.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

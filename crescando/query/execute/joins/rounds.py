@@ -4,8 +4,6 @@ No write lies between them, so storage executes them on one snapshot and as a te
 processes lack rows, the joins are `distributed`, and take their steps together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -9,8 +9,6 @@ cannot answer runs in DuckDB.
 Benchmark for the thresholds: ``bench-joins``.
 """
 
-from __future__ import annotations
-
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Callable, Hashable

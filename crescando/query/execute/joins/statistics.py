@@ -1,7 +1,5 @@
 """What a session has learned about the sizes of tables, and about where their rows are."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING

@@ -11,8 +11,6 @@ Invariants:
 - The rows from before a restart only save time. A full process frees them, and the repair begins again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -16,8 +16,6 @@ retain 5 MB, and it stays. Further updates raise that to 40 MB, so the worker co
 releases the snapshot. Fetches then return those pages, and only new reads find that the pin has ended.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """What the statements on roles and privileges have in common."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ The built-in logins have the role 0, and bypass it, except that the read-only on
 restricts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 

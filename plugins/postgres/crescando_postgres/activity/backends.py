@@ -1,7 +1,5 @@
 """The sessions of one server, and the counters of those that have ended."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The command's monitoring options."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ They exchange questions through the lock manager. Servers that share a `Store` o
 they share one `Peers` and reach each other directly.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The statistics of the other processes of a server that has several."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import replace

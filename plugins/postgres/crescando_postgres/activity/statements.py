@@ -3,8 +3,6 @@
 A shape is a statement without its constants and comments.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """How the workers reach the store of the main process."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

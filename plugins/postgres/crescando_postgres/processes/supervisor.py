@@ -1,7 +1,5 @@
 """The main process of a server that has several: it accepts connections, and passes them to its workers."""
 
-from __future__ import annotations
-
 import secrets
 import selectors
 import socket

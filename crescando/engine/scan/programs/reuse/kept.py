@@ -4,8 +4,6 @@ Any thread may use them. A result is complete when it is published, and carries 
 lose a result but cannot make one wrong.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from contextlib import suppress

@@ -15,8 +15,6 @@ Settings such as the time zone reach storage as constants or operators, so the k
 Benchmark for the thresholds: ``bench-refresh``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from hashlib import sha256
 from typing import TYPE_CHECKING

@@ -7,8 +7,6 @@ If a write or a moving bound invalidates the total, the runs that are still exac
 Benchmark for the thresholds: ``bench-refresh``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Nobody has published such a view, so it must never stop a table. Its size in the
 copied. It therefore arrives if it fits, and loses its rows when a table lacks memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple

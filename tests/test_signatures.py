@@ -1,0 +1,30 @@
+"""`inspect.signature` evaluates annotations, so those of public names must not need the type checker."""
+
+import inspect
+from importlib import import_module
+
+import pytest
+
+
+def functions_of(value):
+    members = [each for name, each in inspect.getmembers_static(value) if not name.startswith("_")]
+    candidates = [value.__init__, *members] if inspect.isclass(value) else [value]
+    unwrapped = (getattr(each, "fget", getattr(each, "__func__", each)) for each in candidates)
+    return [each for each in unwrapped if inspect.isfunction(each)]
+
+
+def is_readable(function):
+    try:
+        inspect.signature(function)
+    except NameError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("name", ["crescando", "crescando.dbapi", "crescando.spark"])
+def test_every_public_signature_can_be_inspected(name):
+    module = import_module(name)
+    functions = [each for public in module.__all__ for each in functions_of(getattr(module, public))]
+
+    assert functions
+    assert [each.__qualname__ for each in functions if not is_readable(each)] == []
