@@ -12,8 +12,10 @@ import pytest
 
 import crescando
 from crescando.client.futures import procedures
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.composition.backend.driver import ClientDriver
 from crescando.files.load import _Loader
+from crescando.query.runner.control import TransactionControl
 from tests.interrupts.points import interrupt_at, points_of
 from tests.interrupts.signals import interrupt_at_random
 from tests.interrupts.writes import KINDS, Writer
@@ -52,6 +54,27 @@ def test_a_write_can_be_interrupted_at_any_point(store, tmp_path, name):
     n_interrupts = interrupt_all(writer, points)
     print(f"{name}: interrupted at {n_interrupts} of {len(points)} points")
     assert n_interrupts > len(points) // 2  # Some depend on the timing of other threads.
+
+
+@pytest.mark.parametrize("needs_worker", [False, True])
+def test_an_interrupted_commit_is_not_reported_at_the_close(monkeypatch, needs_worker):
+    def interrupted(control, commit=TransactionControl.commit):
+        commit(control)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(TransactionControl, "commit", interrupted)
+    monkeypatch.setattr(TransactionDispatcher, "is_small", not needs_worker)
+    with crescando.open(timeout_s=30) as store:
+        store.sql("CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT)")
+        store.sql("INSERT INTO t VALUES (1, 0)")
+        session, may_continue = store.subsession(), threading.Event()
+        session.sql_nowait("BEGIN")
+        session.sql_nowait("UPDATE t SET n = n + 1").result()
+        store._dispatcher.backend.call_later(0.0, partial(may_continue.wait, 10))  # The commit stays unsent.
+        with pytest.raises(KeyboardInterrupt):
+            session.sql_nowait("COMMIT")
+        may_continue.set()
+        assert session.sql("SELECT n FROM t").rows() == [(1,)]
 
 
 PROCEDURES = (

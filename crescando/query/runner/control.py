@@ -82,7 +82,11 @@ class TransactionControl:
                 # A cancellation can prevent the worker from ending it.
                 handle._future.add_done_callback(lambda _: self._end_if_left(opened))
         except BaseException:
-            self._end_if_left(opened)
+            # A queued commit runs to its end, since `close` would report its cancellation as a lost write.
+            if opened is not self.transaction and (queued := list(self._queue.queued.copy())):
+                queued[-1].add_done_callback(lambda _: self._end_if_left(opened))
+            else:
+                self._end_if_left(opened)
             raise
         return handle
 
