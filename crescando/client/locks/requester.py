@@ -1,10 +1,9 @@
 """Request locks from the client's own queues or, where no right covers them, from the manager."""
 
 from collections.abc import Callable, Collection, Container, Sequence
+from dataclasses import dataclass
 from itertools import batched
 from typing import TYPE_CHECKING
-
-from msgspec import Struct
 
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.foreign import examine_everywhere, remote_locks
@@ -50,7 +49,8 @@ _CANCELLED = "the transaction was cancelled and had no effect"
 ROLLED_BACK = "the transaction was rolled back"
 
 
-class LockSettings(Struct):
+@dataclass(slots=True)
+class LockSettings:
     """How the transactions of a session use row locks; see `Session.locking`.
 
     Attributes

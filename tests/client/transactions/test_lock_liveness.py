@@ -4,6 +4,7 @@ import asyncio
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
 from queue import SimpleQueue
 from subprocess import PIPE, Popen
 
@@ -191,3 +192,7 @@ def test_a_long_wait_is_logged_once(pair, monkeypatch, caplog, is_fenced):
         until(lambda: len(checks) >= 2, "the waits are checked again")
         assert sum(expected in each for each in caplog.messages) == 1
     assert waiting.result().affected == 1
+
+
+def test_lock_settings_are_a_dataclass():
+    assert asdict(LockSettings()) == {"is_default": False, "timeout_s": 0.0}
