@@ -4,6 +4,8 @@ Schemas are immutable and encode canonically, because they are replicated in the
 functions are implemented in ``crescando.compute.statement.partition``.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol

@@ -4,6 +4,8 @@ All roles run inside the calling process. Their state machines share one event l
 and the storage processes share the scan threads.
 """
 
+from __future__ import annotations
+
 import os
 import warnings
 from collections.abc import Callable, Mapping

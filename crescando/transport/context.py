@@ -1,5 +1,7 @@
 """What the factory of a transport plug-in receives."""
 
+from __future__ import annotations
+
 import asyncio
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -4,6 +4,8 @@ All requests go through one client process, started on first use, so embedded an
 administered in the same way.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any

@@ -1,5 +1,7 @@
 """The interface of a multicast protocol. Protocols perform no I/O and read no clock."""
 
+from __future__ import annotations
+
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Collection
