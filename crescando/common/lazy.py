@@ -17,6 +17,7 @@ this for the whole package, and that both branches agree.
 `LazyTable` does the same for modules that register something under a name, such as the functions of SQL.
 """
 
+import errno
 import os
 import sys
 import time
@@ -24,12 +25,15 @@ from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from importlib import import_module
 from itertools import accumulate
-from threading import get_ident
+from threading import current_thread, get_ident
 from types import ModuleType
 from typing import Any
 
 _FORK_WAIT_S = 5.0
 """A limit is needed because the importing thread may be waiting for a module that the forking one runs."""
+
+_DESCRIPTOR_WAIT_S = 60.0
+"""How long an import in one of the store's threads waits for a free file descriptor."""
 
 _importing: dict[object, int] = {}
 """The thread of each lazy import in progress."""
@@ -62,6 +66,26 @@ def resolve_loaded() -> None:
         done |= names
 
 
+def _import(name: str) -> ModuleType:
+    """Import a module. The store's threads wait for a free file descriptor, since an error stops storage."""
+    attempt, deadline_s = object(), time.monotonic() + _DESCRIPTOR_WAIT_S
+    while True:
+        try:
+            _importing[attempt] = get_ident()
+            # Packages come first: a thread that locked a module before its package could deadlock.
+            for each in accumulate(name.split("."), "{}.{}".format):
+                module = import_module(each)
+        except OSError as error:
+            may_wait = current_thread().name.startswith("crescando") and time.monotonic() < deadline_s
+            if not (may_wait and error.errno in (errno.EMFILE, errno.ENFILE)):
+                raise
+        else:
+            return module
+        finally:
+            _importing.pop(attempt, None)
+        time.sleep(0.01)
+
+
 def _await_imports() -> None:
     """Let other threads finish their imports before a fork, since the child would inherit their locks."""
     deadline_s = time.monotonic() + _FORK_WAIT_S
@@ -82,18 +106,11 @@ class Placeholder:
         self.__namespace, self.__module, self.__name = namespace, module, name
 
     def _resolve(self) -> Any:
-        attempt = object()
-        try:
-            _importing[attempt] = get_ident()
-            # Packages come first: a thread that locked a module before its package could deadlock.
-            for each in accumulate(self.__module.split("."), "{}.{}".format):
-                module = import_module(each)
-            if hasattr(module, self.__name):
-                found = getattr(module, self.__name)
-            else:
-                found = import_module(f"{self.__module}.{self.__name}")
-        finally:
-            _importing.pop(attempt, None)
+        module = _import(self.__module)
+        if hasattr(module, self.__name):
+            found = getattr(module, self.__name)
+        else:
+            found = _import(f"{self.__module}.{self.__name}")
         if self.__namespace.get(self.__name) is self:
             self.__namespace[self.__name] = found
         return found
@@ -133,7 +150,7 @@ class LazyTable[T](MutableMapping[str, T]):
     def _load(self, key: str) -> None:
         word = key.partition(" ")[0]
         for module in self._pending.get(word, ()):
-            import_module(module)
+            _import(module)
         self._pending.pop(word, None)  # Only now, in case an import is interrupted.
 
     def get(self, key: Any, default: Any = None) -> Any:

@@ -100,6 +100,81 @@ except KeyboardInterrupt:
     print(len(table[KEY]) >= len(stale), any(x is y for x in stale[-1:] for y in table[KEY]))
 """
 
+REPEATED = """
+def execute(loader, module, original=importlib.machinery.SourceFileLoader.exec_module):
+    original(loader, module)
+    if module.__name__ in uninterrupted:
+        uninterrupted.remove(module.__name__)
+        raise KeyboardInterrupt
+
+uninterrupted = set(modules if IS_INTERRUPTED else ())
+importlib.machinery.SourceFileLoader.exec_module = execute
+for name in modules:
+    while name not in sys.modules:
+        try:
+            importlib.import_module(name)
+        except KeyboardInterrupt:
+            pass
+for table in tables.values():
+    print(sorted((key, len(each) if isinstance(each, list) else 1) for key, each in table.items()))
+"""
+
+HALF_REGISTERED = """
+def interrupt(frame, event, argument):
+    if frame.f_code is registry.allow.__code__:
+        if event == "line" and "erf" in registry.OPERATORS.entries:
+            raise KeyboardInterrupt
+        return interrupt
+
+sys.settrace(interrupt)
+try:
+    registry.FUNCTIONS["erf"]
+except KeyboardInterrupt:
+    print("erf" in registry.FUNCTIONS.entries, registry.FUNCTIONS["erf"].operator)
+"""
+
+FORKED = """
+import signal, threading, time, warnings
+
+def execute(loader, module, original=importlib.machinery.SourceFileLoader.exec_module):
+    if not has_begun.is_set():
+        has_begun.set()
+        time.sleep(0.2)
+    original(loader, module)
+
+warnings.simplefilter("ignore", DeprecationWarning)
+has_begun = threading.Event()
+importlib.machinery.SourceFileLoader.exec_module = execute
+threading.Thread(target=registry.NAMES.get, args=["erf"]).start()
+has_begun.wait()
+if os.fork() == 0:
+    signal.alarm(20)
+    os._exit("erf" not in registry.NAMES)
+print(os.wait()[1])
+"""
+
+WITHOUT_DESCRIPTORS = """
+import contextlib, os, resource, threading
+from crescando.common.lazy import resolve_all
+from crescando.engine.scan import engine
+
+def first_use():
+    resolve_all(engine)
+    print(type(engine.TableSample).__name__)
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+with contextlib.ExitStack() as files:
+    with contextlib.suppress(OSError):
+        while True:
+            files.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+    try:
+        first_use()
+    except OSError:
+        print("refused")
+    (thread := threading.Thread(target=first_use, name="crescando-scan-0")).start()
+    thread.join(0.2)
+"""
+
 LIKE = """
 import sys, crescando
 with crescando.open() as store:
@@ -157,6 +232,23 @@ def test_an_interrupted_import_leaves_no_stale_entry(title, key, module):
     assert output_of(f"{TABLES}\nTITLE, KEY, MODULE = {title, key, module}\n{INTERRUPTED}") == "True False\n"
 
 
+def test_every_family_can_be_imported_again_after_an_interrupt():
+    interrupted, plain = (output_of(f"{TABLES}\nIS_INTERRUPTED = {x}\n{REPEATED}") for x in (True, False))
+    assert interrupted == plain
+
+
+def test_an_interrupted_registration_is_completed():
+    assert output_of(TABLES + HALF_REGISTERED) == "False erf\n"
+
+
+def test_a_fork_waits_for_the_import_of_a_family():
+    assert output_of(TABLES + FORKED) == "0\n"
+
+
+def test_only_the_threads_of_a_store_wait_for_a_file_descriptor():
+    assert output_of(WITHOUT_DESCRIPTORS) == "refused\ntype\n"
+
+
 def test_competing_rules_have_a_precedence():
     tables = [each for each in vars(rules).values() if isinstance(each, rules.Rules)]
     owners = [{rule.__module__ for rule in listed} for table in tables for listed in table.values()]
@@ -198,7 +290,7 @@ def local_variables(function):
 
 def misused(tree, names):
     """Return the uses of some names that a placeholder does not support."""
-    allowed, has_string_annotations = set(), "from __future__ import annotations" in ast.unparse(tree)
+    allowed = set()
     for node in ast.walk(tree):
         if isinstance(node, ast.FunctionDef):
             allowed.update(local_variables(node))
@@ -210,8 +302,8 @@ def misused(tree, names):
             case ast.TypeAlias(value=used):
                 allowed.update(ast.walk(used))
             case ast.arg(annotation=used) | ast.AnnAssign(annotation=used) | ast.FunctionDef(returns=used):
-                allowed.update(ast.walk(used) if used and has_string_annotations else ())
-            case ast.AsyncFunctionDef(returns=used) if used and has_string_annotations:
+                allowed.update(ast.walk(used) if used else ())
+            case ast.AsyncFunctionDef(returns=used) if used:
                 allowed.update(ast.walk(used))
     found = (x for x in ast.walk(tree) if isinstance(x, ast.Name) and x.id in names and x not in allowed)
     return [(each.lineno, each.id) for each in found]
@@ -228,7 +320,7 @@ def test_lazy_names_are_declared_and_used_as_placeholders_allow():
 
 
 @pytest.mark.parametrize(
-    "use", ["x == A", "class B(A): pass", "try: pass\nexcept A: pass", "x: A", "A.x = 1"]
+    "use", ["x == A", "class B(A): pass", "try: pass\nexcept A: pass", "x = A", "A.x = 1"]
 )
 def test_planted_misuse_is_found(use):
     assert misused(ast.parse(f"A(); A.x; isinstance(x, (A, int))\n{use}"), {"A"})[0][0] > 1

@@ -285,7 +285,7 @@ def _collated(own: Function) -> Function:
     )
 
 
-SEARCHES = [op for op in operators_of("regexes") if op != "similar_to_escape"]
-"""The operators that have a twin."""
+SEARCHES = [op for op in operators_of("regexes") if not op.startswith(("similar_to_escape", "collated_"))]
+"""The operators that have a twin. The twins exist already if an earlier import was interrupted."""
 
 register("regexes", *(_collated(FUNCTIONS[op]) for op in SEARCHES))

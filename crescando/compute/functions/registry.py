@@ -4,7 +4,7 @@ from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -240,30 +240,35 @@ NAMES = LazyTable[Function](PACKAGE, OPERATORS_BY_MODULE, OTHER_NAMES_BY_MODULE)
 OVERLOADS = LazyTable[list[tuple[Overload, Function]]](PACKAGE, OPERATORS_BY_MODULE, OTHER_NAMES_BY_MODULE)
 """By name in PostgreSQL's dialect; sorted, so that the order of imports does not matter."""
 
+_BEGUN: dict[str, Function] = {}
+"""The functions by operator, including one that an interrupt has left in only some of the tables."""
+
 
 def register(family: str, *functions: Function) -> None:
     """Add functions to the allow-list, the dialects, and the manual's table of `family`."""
     for function in functions:
         op = function.operator
         names = (op,) if function.names is None else function.names
-        earlier = FUNCTIONS.entries.get(op)
+        earlier = _BEGUN.get(op)
         is_in_use = op in OPERATORS.entries or any(name in NAMES.entries for name in names)
         if is_in_use and not (earlier and _is_repeated(earlier, function)):
             raise ValueError(f"function {op!r} has a name that is already in use; choose another")
+        _BEGUN[op] = function
         if function.size is not None:
             GROWING.add(op)
         allow(family, function)
         NAMES.update(dict.fromkeys(names, function))
         for each in _overloads(function):
             listed = OVERLOADS.entries.setdefault(each.name, [])
-            for stale in [x for x in listed if x[1] is earlier]:
+            for stale in [x for x in listed if x[1].operator == op and x[1] is not function]:
                 listed.remove(stale)
             insort(listed, (each, function), key=itemgetter(0))
 
 
 def _is_repeated(earlier: Function, function: Function) -> bool:
     """Return whether a module defines a function again, because its first import was interrupted."""
-    return earlier.scalar is not function.scalar and earlier.signatures == function.signatures
+    declaration = attrgetter("names", "parameters", "description", "signatures")
+    return bool(declaration(earlier) == declaration(function))
 
 
 def allow(family: str, function: Function) -> None:
