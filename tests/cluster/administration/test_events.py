@@ -35,6 +35,7 @@ class Scripted:
 
     def __init__(self, *supers: ProcessId) -> None:
         self.core = SimpleNamespace(supers=set(supers))
+        self.out_of_band = SimpleNamespace(ask=self.ask)
         self.open: dict[ProcessId, tuple[Any, Future[Any]]] = {}
         self.ticks: deque[Callable[[], None]] = deque()
         self.chronicle = EventLog(lambda: self)  # type: ignore[arg-type, return-value]
