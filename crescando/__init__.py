@@ -37,11 +37,11 @@ The other packages are:
 
 import gc
 import sys
-from importlib import import_module
 from importlib.machinery import PathFinder
 from typing import TYPE_CHECKING, Any
 
 from crescando import errors
+from crescando.common.lazy import import_in_turn
 
 if TYPE_CHECKING:
     from crescando.catalog.constraints import Check, ForeignKey, Identity, Unique
@@ -197,10 +197,10 @@ def _import(module: str) -> Any:
     """Import a module without garbage collections, which would only delay the program's start."""
     name = f"{__name__}.{module}"
     if name in sys.modules or not gc.isenabled():
-        return import_module(name)
+        return import_in_turn(name)
     try:
         gc.disable()
-        return import_module(name)
+        return import_in_turn(name)
     finally:
         gc.enable()
         if not gc.get_freeze_count():  # Move the new objects to the oldest generation unexamined.
@@ -212,9 +212,9 @@ def __getattr__(name: str) -> Any:
     if name in _HOMES:
         found = getattr(_import(_HOMES[name]), name)
     elif name in _MODULES:
-        found = import_module(f"{__name__}.{_MODULES[name]}")
+        found = import_in_turn(f"{__name__}.{_MODULES[name]}")
     elif name.isidentifier() and not name.startswith("_") and PathFinder.find_spec(name, __path__):
-        found = import_module(f"{__name__}.{name}")
+        found = import_in_turn(f"{__name__}.{name}")
     else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     globals()[name] = found

@@ -26,17 +26,17 @@ from contextlib import suppress
 from importlib import import_module
 from itertools import accumulate
 from threading import current_thread, get_ident
-from types import ModuleType
+from types import FrameType, ModuleType
 from typing import Any
 
-_FORK_WAIT_S = 5.0
-"""A limit is needed because the importing thread may be waiting for a module that the forking one runs."""
+_WAIT_S = 5.0
+"""The longest wait for another thread's import, which may be waiting for a module that this one runs."""
 
-_DESCRIPTOR_WAIT_S = 60.0
-"""How long an import in one of the store's threads waits for a free file descriptor."""
+_RETRY_S = 60.0
+"""How long an import is repeated after a deadlock, or for lack of a file descriptor."""
 
 _importing: dict[object, int] = {}
-"""The thread of each lazy import in progress."""
+"""The thread of each lazy import in progress, in the order of their turns."""
 
 
 def lazy_import(namespace: dict[str, Any], module: str, *names: str) -> None:
@@ -66,18 +66,23 @@ def resolve_loaded() -> None:
         done |= names
 
 
-def _import(name: str) -> ModuleType:
-    """Import a module. The store's threads wait for a free file descriptor, since an error stops storage."""
-    attempt, deadline_s = object(), time.monotonic() + _DESCRIPTOR_WAIT_S
+def import_in_turn(name: str) -> ModuleType:
+    """Import a module after the lazy imports that other threads have begun.
+
+    Python locks a module before its package. A thread that imports ``a.b`` therefore deadlocks with one that
+    runs ``a/__init__.py``, if that imports ``a.b`` too. An ``import`` statement does not wait for its turn,
+    so a deadlock remains possible; the import is then repeated.
+    """
+    attempt, began_s = object(), time.monotonic()
     while True:
         try:
             _importing[attempt] = get_ident()
-            # Packages come first: a thread that locked a module before its package could deadlock.
+            if name not in sys.modules:
+                _await_turn()
             for each in accumulate(name.split("."), "{}.{}".format):
                 module = import_module(each)
-        except OSError as error:
-            may_wait = current_thread().name.startswith("crescando") and time.monotonic() < deadline_s
-            if not (may_wait and error.errno in (errno.EMFILE, errno.ENFILE)):
+        except (OSError, RuntimeError) as error:
+            if time.monotonic() > began_s + _RETRY_S or not _is_transient(error):
                 raise
         else:
             return module
@@ -86,9 +91,33 @@ def _import(name: str) -> ModuleType:
         time.sleep(0.01)
 
 
+def _await_turn() -> None:
+    deadline_s = time.monotonic() + _WAIT_S
+    while next(iter(_importing.copy().values()), get_ident()) != get_ident():
+        if _holds_module_lock() or time.monotonic() > deadline_s:
+            return
+        time.sleep(0.001)
+
+
+def _is_transient(error: Exception) -> bool:
+    if isinstance(error, OSError):  # Only the store's threads wait, since an error there stops storage.
+        return error.errno in (errno.EMFILE, errno.ENFILE) and current_thread().name.startswith("crescando")
+    return type(error).__name__ == "_DeadlockError" and not _holds_module_lock()
+
+
+def _holds_module_lock() -> bool:
+    """Return whether this thread is importing one of the package's modules, which others may wait for."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__", "").startswith("crescando"):
+            return True
+        frame = frame.f_back
+    return False
+
+
 def _await_imports() -> None:
     """Let other threads finish their imports before a fork, since the child would inherit their locks."""
-    deadline_s = time.monotonic() + _FORK_WAIT_S
+    deadline_s = time.monotonic() + _WAIT_S
     while set(_importing.copy().values()) - {get_ident()} and time.monotonic() < deadline_s:
         time.sleep(0.001)
 
@@ -106,11 +135,11 @@ class Placeholder:
         self.__namespace, self.__module, self.__name = namespace, module, name
 
     def _resolve(self) -> Any:
-        module = _import(self.__module)
+        module = import_in_turn(self.__module)
         if hasattr(module, self.__name):
             found = getattr(module, self.__name)
         else:
-            found = _import(f"{self.__module}.{self.__name}")
+            found = import_in_turn(f"{self.__module}.{self.__name}")
         if self.__namespace.get(self.__name) is self:
             self.__namespace[self.__name] = found
         return found
@@ -150,7 +179,7 @@ class LazyTable[T](MutableMapping[str, T]):
     def _load(self, key: str) -> None:
         word = key.partition(" ")[0]
         for module in self._pending.get(word, ()):
-            _import(module)
+            import_in_turn(module)
         self._pending.pop(word, None)  # Only now, in case an import is interrupted.
 
     def get(self, key: Any, default: Any = None) -> Any:

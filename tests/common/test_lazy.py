@@ -8,7 +8,9 @@ import itertools
 import subprocess
 import sys
 from importlib import import_module
+from importlib._bootstrap import _DeadlockError
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -175,6 +177,19 @@ with contextlib.ExitStack() as files:
     thread.join(0.2)
 """
 
+AT_ONCE = """
+import importlib, sys, threading, time, crescando
+
+def execute(loader, module, original=importlib.machinery.SourceFileLoader.exec_module):
+    if module.__name__ in ("crescando.catalog.datatypes", "crescando.compute.statement", "crescando.engine"):
+        time.sleep(0.1)  # Meanwhile, the other threads reach modules of this package.
+    original(loader, module)
+
+importlib.machinery.SourceFileLoader.exec_module = execute
+for name in ("open", "col", "functions", "expr", "backup", "connect", "load_file", "TableSchema"):
+    threading.Thread(target=getattr, args=(crescando, name)).start()
+"""
+
 LIKE = """
 import sys, crescando
 with crescando.open() as store:
@@ -239,6 +254,16 @@ def test_every_family_can_be_imported_again_after_an_interrupt():
 
 def test_an_interrupted_registration_is_completed():
     assert output_of(TABLES + HALF_REGISTERED) == "False erf\n"
+
+
+def test_threads_can_use_the_package_for_the_first_time_at_once():
+    assert output_of(AT_ONCE) == ""
+
+
+def test_an_import_is_repeated_after_a_deadlock(monkeypatch):
+    outcomes = Mock(side_effect=[_DeadlockError(), ast])
+    monkeypatch.setattr("crescando.common.lazy.import_module", outcomes)
+    assert Placeholder({}, "ast", "parse")._resolve() is ast.parse
 
 
 def test_a_fork_waits_for_the_import_of_a_family():
