@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from crescando.engine.scan.match.extents import ZoneMap
     from crescando.engine.storage import zones
     from crescando.engine.storage.segment import Segment
+    from crescando.engine.storage.zones import Zones
 else:
     lazy_import(globals(), "crescando.compute.kernels", "program_format")
     lazy_import(globals(), "crescando.engine.storage", "zones")
@@ -82,7 +83,7 @@ class KeptIndex(msgspec.Struct):
     columns: tuple[int, ...]
     entries: Entries
     is_exact: bool
-    covered: dict[ref[zones.Zones], _Covered]
+    covered: dict[ref[Zones], _Covered]
 
     def versions(self, segment: Segment) -> list[int]:
         """Return the versions of the key columns."""
