@@ -168,7 +168,8 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
     "query",
     [
         "SELECT sum(100 / n) FROM f JOIN d USING (k) WHERE w < {}",
-        "SELECT sum(n * 922337203685477580) FROM f JOIN d USING (k) WHERE w < {}",
+        # Only one row overflows, since the message quotes whichever fails first.
+        "SELECT sum(n * 94600000000000000) FROM f JOIN d USING (k) WHERE w < {}",
         "SELECT count(*) FROM f JOIN d USING (k) WHERE tag = {}",
         "SELECT sum(tag) FROM f JOIN d USING (k) WHERE w = {}",
         "SELECT id FROM f JOIN d USING (k) WHERE w = {}",
