@@ -10,6 +10,7 @@ from postgres_socket import wait_until
 
 import crescando
 from crescando.query.execute import effects
+from crescando.query.rewrite import postponement
 from tests.scale import full_only, scaled
 
 TABLES = """
@@ -221,7 +222,7 @@ def test_an_operand_that_the_translation_repeats_runs_once(ours, oracle):
 
 
 def test_calls_for_all_rows_are_detected(ours, oracle, monkeypatch):
-    monkeypatch.setattr(effects, "postponed", lambda _: None)
+    monkeypatch.setattr(postponement, "postponed", lambda *_: None)
     assert differences(ours, oracle, [f"SELECT id + 0 FROM pages WHERE {LOCK} ORDER BY id LIMIT 1"])
 
 
