@@ -166,6 +166,8 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
     if type(values) is StoredList:
         return tuple(values), False
     kind = literal_type(peer_type)
+    if kind is DataType.INT64 and _are_int64(values):
+        return tuple(values), False
     listed: list[Any] = []
     dropped = False
     for given in values:
@@ -200,6 +202,13 @@ def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[An
             )
         listed.append(kind.descriptor.canonical(stored) if kind.descriptor.canonical else stored)
     return tuple(listed), dropped
+
+
+def _are_int64(values: Iterable[Any]) -> bool:
+    """Return whether a list or tuple has only integers of 64 bits, without a call for each."""
+    if type(values) not in (list, tuple) or set(map(type, values)) != {int}:
+        return False
+    return bool(min(values) >= INT64_MIN and max(values) <= INT64_MAX)
 
 
 def _as_int64(value: int | float | Decimal) -> int | None:
@@ -257,7 +266,7 @@ def list_values(source: Any, values: Mapping[int | str, Value]) -> tuple[Constan
 
 def fill(slots: Sequence[Slot], values: Mapping[int | str, Value]) -> tuple[Any, ...]:
     """Return an operation's parameters for a bound shape, or raise `Rebind` or `TypeMismatchError`."""
-    return tuple(slot.stored if slot.is_fixed else _fill_slot(slot, values) for slot in slots)
+    return tuple([slot.stored if slot.is_fixed else _fill_slot(slot, values) for slot in slots])
 
 
 def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
@@ -317,7 +326,7 @@ def bindings(
 
 def by_key(params: Sequence[object] | Mapping[str, object]) -> dict[Any, Any]:
     """Return parameter values by position or name; raise `PredicateError` for a lone value."""
-    if isinstance(params, Mapping):
+    if type(params) is not tuple and isinstance(params, Mapping):
         return dict(params)
     if not isinstance(params, (str, bytes)):
         try:
@@ -334,6 +343,8 @@ def _bound_value(value: object) -> Value:
         return value  # type: ignore[return-value]
     if type(value) is int and INT64_MIN <= value <= INT64_MAX:
         return value
+    if _are_int64(value):  # type: ignore[arg-type]
+        return tuple(value)  # type: ignore[arg-type]
     if isinstance(value, (list, tuple, set, frozenset, range)) or (
         # A frame would yield its columns or their names.
         getattr(value, "shape", None)

@@ -146,10 +146,10 @@ class Executor:
             ):
                 plan, started = kept.plan, None
                 # Only the home of a session that runs one statement at a time has a party.
-                is_lookup = plan.was_direct and not plan.may_scan and dispatcher.party is not None
+                is_lookup = plan.was_direct and dispatcher.party is not None
                 try:
-                    if is_lookup and type(values) is tuple:
-                        started = plan.answer_now(dispatcher, values)
+                    if is_lookup and type(values) in (tuple, list):
+                        started = plan.answer_now(dispatcher, tuple(values))
                     if started is None:
                         statement.is_kept = True
                         started = self.submitter.advance(statement, plan, values)

@@ -25,7 +25,9 @@ def are_short(parameters: Sequence[object]) -> bool:
         return False
     for value in parameters:
         kind = type(value)
-        if kind is tuple or ((kind is str or kind is bytes) and len(value) > _LENGTH_MAX):  # type: ignore[arg-type]
+        if (kind is str or kind is bytes or kind is tuple) and len(value) > _LENGTH_MAX:  # type: ignore[arg-type]
+            return False
+        if kind is tuple and bytes_of(value) > _LENGTH_MAX:
             return False
     return True
 
@@ -36,7 +38,7 @@ def are_all_short(columns: Sequence[Sequence[object]]) -> bool:
         return False
     for column in columns:
         kinds = set(map(type, column))
-        if tuple in kinds:
+        if tuple in kinds and not all(are_short((value,)) for value in column):
             return False
         if not kinds.isdisjoint((str, bytes)):
             strings: Iterable[Any] = column

@@ -7,7 +7,7 @@ from crescando.query.execute.plans import ParamValues, constant
 
 def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
     """Evaluate OFFSET and LIMIT."""
-    offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
+    offset, limit = [constant(term, values, "LIMIT or OFFSET") for term in terms]
     for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
         if count is not None and (type(count) is not int or count < 0):
             raise PredicateError(

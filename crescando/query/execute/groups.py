@@ -155,6 +155,11 @@ class GroupClauses:
         return ColumnName(name)
 
     @property
+    def is_plain(self) -> bool:
+        """Whether the outputs and sort keys are keys or aggregates, and no other clause needs evaluating."""
+        return self._selection is not None
+
+    @property
     def is_count(self) -> bool:
         """Whether the result is just one count."""
         is_plain = list(map(type, self.outputs)) == [ColumnName] and self.having is None and not self.keys

@@ -81,6 +81,8 @@ class SqlPlan:
         Whether it is known to recur. Preparing a shape in the engine does not pay for one execution.
     was_direct : bool
         Whether the latest execution completed at once, so that `answer_now` will probably succeed.
+    has_plain_result : bool
+        Whether the client only sorts, limits and aggregates the rows, so that a few of them never take long.
     reads_clock : bool
         Whether an execution may depend on the statement's `Clock`, which takes time to set.
     capped : SqlPlan or None
@@ -102,6 +104,7 @@ class SqlPlan:
     has_only_fragments = False
     has_run = False
     was_direct = False
+    has_plain_result = False
     reads_clock = True
     capped: SqlPlan | None = None
     is_capped = False

@@ -23,7 +23,7 @@ from crescando.common.clock import perf_counter
 from crescando.common.lazy import lazy_import
 from crescando.common.threads import Future
 from crescando.compute.statement.shape import Column, Kind, Shape, with_options
-from crescando.errors import TableChangedError
+from crescando.errors import StatementError, TableChangedError
 from crescando.expressions.binder.template import PLANS_MAX, AggregateCall, Params, Template
 from crescando.expressions.expression import (
     Call,
@@ -170,6 +170,7 @@ class TableQuery(RequestPlan):
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
+        self.has_plain_result = groups.is_plain if groups else not (late or self._late_keys.terms)
         may_need_passes = template.wanted is not None and self._home.home.backend.is_partitioned
         if self.may_scan and (may_need_passes or (groups is None and not select.has_limit)):
             self._needs_all_rows = bool(select.order_by) or select.has_offset or late is not None
@@ -239,8 +240,15 @@ class TableQuery(RequestPlan):
         return DirectReads(((request.shape, request.parameters),), (finish,))
 
     def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
-        outcome = self._binding.read_now(session, params)
-        return None if outcome is None or self._finish is None else self._finish(outcome)
+        if (finish := self._finish) is not None:
+            outcome = self._binding.read_now(session, params)
+        else:
+            try:
+                request, finish = self.bind(params)
+            except StatementError:
+                return None  # The steps report it.
+            outcome = session.read_now(request.shape, request.parameters)
+        return None if outcome is None else finish(outcome)
 
     def start(self, dispatcher: Dispatcher, params: Params, needs_handle: bool) -> Answer | QueryHandle:
         request, finish = self.bind(params)

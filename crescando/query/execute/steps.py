@@ -11,7 +11,7 @@ replica completes that, `Finish` builds the result. If the replica declines, `Ex
 the log. If either read exceeds one page, `Stream` reads the rows again from a snapshot. A write, or a query
 that can neither skip the log nor stream, has only `Execute`.
 
-A read by key that is repeated takes no steps at all; see `SqlPlan.answer_now`.
+A repeated read whose rows a key or an index finds takes no steps at all; see `SqlPlan.answer_now`.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -80,21 +80,25 @@ def steps_of(
         return (yield Execute(plan, params))
     first = plan.capped if may_cap and plan.capped else plan
     try:
-        answer = (yield from _scan(first, dispatcher, params)) if may_skip_log and first.may_scan else None
+        answer = None
+        if may_skip_log and first.may_scan:
+            answer = yield from _scan(plan, first, dispatcher, params)
         return (yield Execute(first, params)) if answer is None else answer
     except LargeResultError:
         pass
     return (yield Stream(plan, params))
 
 
-def _scan(plan: SqlPlan, dispatcher: Dispatcher, params: Any) -> PlanSteps:
-    """Return the result of a query from the only replica, or None if it needs the log."""
+def _scan(plan: SqlPlan, first: SqlPlan, dispatcher: Dispatcher, params: Any) -> PlanSteps:
+    """Return the result from the only replica, or None if it needs the log. `first` may be a capped twin."""
+    plan.was_direct = False
     if not dispatcher.reads_replica and dispatcher.home.reads_replica and dispatcher.may_bypass():
         dispatcher = dispatcher.home
-    if (begun := begin_directly(plan, dispatcher, params)) is None:
+    if (begun := begin_directly(first, dispatcher, params)) is None:
         return None
     direct, scan = begun
     outcomes = scan._value or (yield scan)  # A short scan has completed in the caller's thread.
+    plan.was_direct = scan.is_lookup and plan.has_plain_result
     return None if outcomes is None else (yield Finish(direct, outcomes))
 
 

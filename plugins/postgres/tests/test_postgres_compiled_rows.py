@@ -17,7 +17,8 @@ from crescando.catalog.datatypes import vardecimal
 from crescando.catalog.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.kernels.data_rows import ZONE_START, ZONE_STOP
-from crescando.compute.statement.shape import Column, column_of
+from crescando.compute.statement.shape import Column, ColumnRef, Kind, Projection, Shape, column_of
+from crescando.roles.protocol.result_block import ResultPage, TupleBlock
 from crescando.sql.postgres import zones
 from tests.compute.compiled import using
 from tests.scale import scaled
@@ -125,8 +126,18 @@ def _answer(columns):
     return Answer.of(0, ("x",) * len(columns), columns)
 
 
+def _looked_up(columns):
+    """Return the answer as a lookup has it: with tuples of stored values."""
+    projections = tuple(Projection("x", ColumnRef(at, each.type)) for at, each in enumerate(columns))
+    rows = _answer(columns).stored_rows()
+    block = TupleBlock(Shape(Kind.READ, 0, 0, projections=projections), rows)
+    return Answer(0, 0, ResultPage((), block, 0, len(rows)))
+
+
 def _assert_agree(columns, fields, formats, zone=""):
     rows = _answer(columns).rows()
+    few = _looked_up([each.slice(0, min(len(rows), 20)) for each in columns])
+    assert data_rows(few, fields, formats, zone=zone) == data_rows_of(rows[:20], fields, formats, zone)
     if compiled_rows(columns, fields, formats, zone) != data_rows_of(rows, fields, formats, zone):
         for n, row in enumerate(rows):
             single = [each.slice(n, n + 1) for each in columns]
@@ -196,10 +207,10 @@ def test_rare_values_have_the_result_or_error_of_the_general_encoders(kind, fiel
             return error.sqlstate
 
     for value, formats, zone in product(values, ((), (1,)), ("", "America/New_York")):
-        answer = _answer([column_of(kind, [value, None])])
-        assert outcome(data_rows, answer, formats, zone) == outcome(
-            data_rows_of, answer.rows(), formats, zone
-        )
+        columns = [column_of(kind, [value, None])]
+        expected = outcome(data_rows_of, _answer(columns).rows(), formats, zone)
+        assert outcome(data_rows, _answer(columns), formats, zone) == expected
+        assert outcome(data_rows, _looked_up(columns), formats, zone) == expected
 
 
 def test_the_code_of_a_null_is_not_followed():

@@ -18,6 +18,8 @@ from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
 from crescando.sql.postgres.oids import DESCRIBED
 
 _INTEGER = re.compile(r"\s*+([+-]?)(?=\d)0*+(\d*+)\s*+", re.ASCII)
+_PLAIN_INTEGERS = re.compile(r"\{-?+\d{1,19}+(?:,-?+\d{1,19}+)*+\}", re.ASCII)
+_SIGNED = (oids.INT2, oids.INT4, oids.INT8)
 TEMPORAL = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 PLAIN = (0, oids.UNKNOWN, oids.TEXT, oids.VARCHAR, oids.NAME)
 VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
@@ -62,6 +64,11 @@ def _integer_parser(oid: int) -> Callable[[str], int | str]:
 
 
 def _parse_array(element: int, string: str) -> list[Any]:
+    if element in _SIGNED and _PLAIN_INTEGERS.fullmatch(string) and string.count(",") < ELEMENTS_MAX:
+        low, high = oids.INTEGER_RANGES[element]
+        integers = list(map(int, string[1:-1].split(",")))
+        if low <= min(integers) and max(integers) <= high:
+            return integers
     return mapped(parser(element), split_array(string))
 
 

@@ -2,7 +2,9 @@
 
 import datetime as dt
 import struct
+from typing import Any
 
+from crescando import DataType
 from crescando.catalog.datatypes.datetimes import EPOCH_NTZ
 from crescando.catalog.datatypes.temporal.datetime_strings import RANGE_HINT
 from crescando.sql.postgres import oids
@@ -16,6 +18,7 @@ EPOCH = dt.datetime(2000, 1, 1)
 _EPOCH_UTC = EPOCH.replace(tzinfo=dt.UTC)
 _EPOCH_DAY = EPOCH.toordinal()
 _MICROSECOND = dt.timedelta(microseconds=1)
+_from_stored: Any = DataType.TIMESTAMP_NTZ.descriptor.to_python
 
 
 def unpack_datetime(data: bytes, oid: int) -> dt.date:
@@ -47,6 +50,12 @@ def timestamp_text(value: dt.date) -> str:
     """Return the text form of a ``timestamp``, whose fraction has no trailing zeros."""
     string = _in_utc(value).isoformat(" ")
     return string.rstrip("0") if "." in string else string
+
+
+def stored_timestamp_text(microseconds: int) -> str:
+    """Like `timestamp_text`, for the stored value of either timestamp type."""
+    string: str = _from_stored(microseconds).isoformat(" ", "microseconds")
+    return string.rstrip("0").rstrip(".")
 
 
 def local_text(value: dt.date, zone: str) -> str:

@@ -15,8 +15,9 @@ from crescando import DataType
 from crescando.catalog.datatypes import floats, json, uuids
 from crescando.catalog.datatypes.array_literals import join_array, lower_bound, mapped, split_array
 from crescando.compute.functions.json_normalizing import are_normalized
-from crescando.sql.constant import to_stored
+from crescando.sql.constant import INTEGER_RANGE, to_stored
 from crescando.sql.postgres import oids
+from crescando.sql.postgres.fields import oid_of
 from crescando.sql.postgres.inputs import VECTORS, parser
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric, with_scale
@@ -57,6 +58,20 @@ def encoder(oid: int, typmod: int, is_binary: bool, zone: str = "") -> Encoder:
     if is_binary and oid not in _SAME_IN_BINARY:
         raise PgError("42883", f"no binary output function available for type {oids.type_name(oid)}")
     return lambda value: (value if type(value) is str else _string(value)).encode()
+
+
+def direct_encoder(kind: DataType, oid: int, is_binary: bool, zone: str) -> Encoder | None:
+    """Like `encoder`, for the stored values of a type. Return None if they need a check or a conversion."""
+    if kind.is_integer and oid in (oids.INT2, oids.INT4, oids.INT8):
+        if INTEGER_RANGE[kind][1] > oids.INTEGER_RANGES[oid][1]:
+            return None
+        return struct.Struct(oids.STRUCT_FORMATS[oid]).pack if is_binary else b"%d".__mod__
+    if kind is DataType.STRING and oid in (oids.TEXT, oids.VARCHAR):
+        return str.encode
+    if kind.is_timestamp and oid == oid_of(kind) and not (is_binary or zone):
+        suffix = "+00" if oid == oids.TIMESTAMPTZ else ""
+        return lambda value: (datetimes.stored_timestamp_text(value) + suffix).encode()
+    return None
 
 
 def _described_encoder(kind: DataType, is_binary: bool) -> Encoder | None:

@@ -1,28 +1,33 @@
 """Build DataRow messages. The general encoders take the results that the compiled kernel declines."""
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
-from itertools import repeat
+from inspect import isfunction
+from itertools import batched, chain, cycle, repeat
 from operator import add, call
 from typing import Any
 
-from crescando import Answer
+from crescando import Answer, DataType
 from crescando.client.data.printing import stored_columns, string_bytes_max
+from crescando.roles.protocol.result_block import TupleBlock
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.oids import DESCRIBED
 from crescando_postgres.types import vectors
 from crescando_postgres.types.compiled import compiled_rows
-from crescando_postgres.types.encoding import Encoder, encoder
+from crescando_postgres.types.encoding import Encoder, direct_encoder, encoder
 from crescando_postgres.types.lists import encode_list
-from crescando_postgres.types.stored import rows_of, stays_stored
+from crescando_postgres.types.stored import reader, rows_of, stays_stored
 
 VECTOR_ROWS_MIN = 256
 """The number of rows from which encoding by columns repays its fixed cost."""
 
 _SLOW_TYPES, _SLOW_FACTOR = {oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.NUMERIC}, 4
 """A row with one of these types takes that many times as long to encode value by value."""
+
+_SLOW_VALUES_MAX = 24
+"""With more values that each need a Python call, `encode_list` is faster."""
 
 _STORED = {oid for oid, kind in DESCRIBED.items() if stays_stored(kind)}
 _PADDED = oids.BPCHAR, oids.TYPES[oids.BPCHAR].array_oid
@@ -48,6 +53,8 @@ def data_rows(
     """
     if len(fields) == 0:  # The answer still has a column.
         return _header(b"D", 6, 0) * len(range(len(answer))[start:stop])
+    if not (start or is_reversed) and stop is None and (encoded := _of_tuples(answer, fields, formats, zone)):
+        return encoded
     stored = None if is_reversed else stored_columns(answer, start, stop)
     if stored and (encoded := compiled_rows(stored, fields, formats, zone)):
         return encoded
@@ -64,6 +71,23 @@ def data_rows(
     are_binary = _are_binary(len(fields), formats)
     columns = map(vectors.encode_column, answer.by_column(), fields, are_binary, repeat(zone))
     return vectors.framed(b"D", vectors.tuples(list(columns)))
+
+
+def _of_tuples(answer: Answer, fields: Sequence[ResultField], formats: Sequence[int], zone: str) -> bytes:
+    """Encode the rows of a lookup from their stored values. Return nothing for any other result."""
+    page = answer._page
+    if type(block := page.block) is not TupleBlock:
+        return b""
+    encoders, n_slow = _stored_encoders(block.types(), tuple(fields), tuple(formats), zone)
+    rows, width = block.tuples[page.start : page.stop], len(encoders)
+    if rows[1:] and len(rows) * n_slow > _SLOW_VALUES_MAX:
+        return b""
+    values = list(chain.from_iterable(rows))
+    if None in values:
+        cells = [None if x is None else encode(x) for encode, x in zip(cycle(encoders), values)]
+    else:
+        cells = list(map(call, cycle(encoders), values))
+    return _framed(batched(_with_lengths(cells), width, strict=True), width)
 
 
 def _repays_columns(n_rows: int, fields: Sequence[ResultField]) -> bool:
@@ -103,7 +127,11 @@ def _encoded(
     if not (width and n_rows):
         return _header(b"D", 6, 0) * n_rows
     columns = map(encode_list, zip(*rows, strict=True), fields, _are_binary(width, formats), repeat(zone))
-    bodies = list(map(b"".join, zip(*map(_with_lengths, columns), strict=True)))
+    return _framed(zip(*map(_with_lengths, columns), strict=True), width)
+
+
+def _framed(rows: Iterable[Iterable[bytes]], width: int) -> bytes:
+    bodies = list(map(b"".join, rows))
     headers = map(_header, repeat(b"D"), map((6).__add__, map(len, bodies)), repeat(width))
     return b"".join(map(add, headers, bodies))
 
@@ -126,3 +154,22 @@ def _encoders(
     pairs = zip(fields, _are_binary(len(fields), formats), strict=True)
     encoders = [encoder(field.oid, field.typmod, is_binary, zone) for field, is_binary in pairs]
     return encoders, any(x.oid in _STORED for x in fields)
+
+
+@lru_cache(maxsize=1_024)
+def _stored_encoders(
+    kinds: tuple[DataType, ...], fields: tuple[ResultField, ...], formats: tuple[int, ...], zone: str
+) -> tuple[list[Encoder], int]:
+    """Return an encoder of stored values per field, and how many of them are written in Python."""
+    general, needs_stored = _encoders(fields, formats, zone)
+    encoders = []
+    for kind, field, is_binary, encode in zip(
+        kinds, fields, _are_binary(len(fields), formats), general, strict=True
+    ):
+        read = reader(kind) if needs_stored else kind.descriptor.to_python
+        encoders.append(direct_encoder(kind, field.oid, is_binary, zone) or _after(read, encode))
+    return encoders, sum(map(isfunction, encoders))
+
+
+def _after(read: Callable[[Any], Any] | None, encode: Encoder) -> Encoder:
+    return encode if read is None else lambda value: encode(read(value))
