@@ -27,7 +27,7 @@ from crescando.client.locks.held import held_by_others
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.state import RowKeys
 from crescando.client.locks.statements.locking_reads import StoredRow as StoredRow
-from crescando.client.locks.statements.locking_reads import lock_rows
+from crescando.client.locks.statements.locking_reads import lock_first_now, lock_rows
 from crescando.client.locks.statements.moves import Trails
 from crescando.client.locks.statements.table_locks import LockMode, TableLocks
 from crescando.client.locks.turns import Turn
@@ -54,6 +54,7 @@ from crescando.errors import (
     ConflictError,
     DeadlineError,
     ReadCancelledError,
+    ReadFailedError,
     ReadLostError,
     ReadOnlyError,
     RefusedError,
@@ -63,7 +64,7 @@ from crescando.errors import (
     TableInUseError,
     TransactionTooLargeError,
 )
-from crescando.roles.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 
@@ -641,6 +642,49 @@ class TransactionDispatcher(Dispatcher):
             self._queue.append(statement := QueuedStatement(self._runner.lock_one(request, strength), False))
         self.advance()
         return StatementFlight(self, statement, 0)
+
+    @property
+    def may_lock_now(self) -> bool:
+        """Whether `lock_first_now` may be called."""
+        work, home = self._work, self._work.home
+        if self._locker is None or not (self.mode.is_read_committed and home.has_replica):
+            return False
+        is_idle = not (self._queue or self._locker.lenders) and home.backend is home.unordered.backend
+        return is_idle and work.draft is None and not (work.n_writing or work.is_busy)
+
+    def lock_first_now(
+        self,
+        request: Request,
+        keys_of: Callable[[ReadOutcome], Sequence[Values]],
+        lock: RowLock,
+        n_wanted: int,
+        written: TableSchema | None,
+    ) -> list[int] | None:
+        """Run `locking_reads.lock_first_now` as a statement. If it returns None, it has had no effect."""
+        self.check_usable()
+        self.check_writable()
+        work, locker = self._work, self._locker
+        assert locker is not None
+
+        def steps() -> Steps[list[Any]]:
+            yield from ()
+            mark, chosen = locker.begin(), None
+            try:
+                with suppress(ReadFailedError):  # The general way reports it.
+                    chosen = lock_first_now(work, request, keys_of, lock, n_wanted, written)
+            finally:
+                if chosen is None:
+                    locker.revert(mark)
+                locker.end()
+            return [chosen]
+
+        with self.lock:
+            if self._queue or work.is_busy:  # Another thread has submitted a statement.
+                return None
+            self._has_begun = True
+            self._queue.append(statement := QueuedStatement(steps(), False))
+            self.advance()
+        return None if statement.outcomes is None else statement.outcomes[0]
 
     @property
     def trails(self) -> Trails:

@@ -164,6 +164,8 @@ class StatementRunner:
         overlay: Any = self._work.overlay_of(request.schema)
         if len(overlay.log) > overlay.spill_rows or (plan := row_statement(overlay.layout, request)) is None:
             return request
+        if plan.needs_replica and (self._work.anticipation is not None or request.schema.locked_by):
+            return request
         mark, outcome = locker.begin(), None
         try:
             if home.backend is not home.unordered.backend:
@@ -184,6 +186,8 @@ class StatementRunner:
                     request, supplied = generated
                 if not (overlay.layout.key_indices or overlay.is_used):
                     yield from self._work.confirm(overlay.layout.schema)
+                if request.steps:
+                    self._blind.clear()
                 outcome = yield from plan.run(overlay, request, self._work, supplied)
         except SchemaChanged, RefusedError, RowsRejectedError:
             return request

@@ -3,17 +3,18 @@
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import PENDING, ReadHandle
+from crescando.common.threads import Future
 from crescando.errors import NotSupportedError
 from crescando.expressions.binder.template import Params
 from crescando.query.cut import plan_part
 from crescando.query.execute.effects import EffectSteps
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
-from crescando.query.execute.running import StatementRun
+from crescando.query.execute.running import StatementHandle, StatementRun
 from crescando.query.execute.select import TableQuery
 from crescando.query.logical.building import count_uses, evaluated_queries, used_tables
 from crescando.query.logical.determinism import is_deterministic
@@ -22,6 +23,7 @@ from crescando.query.logical.locks import Lock, lock_of, locking_queries
 from crescando.query.logical.plan import Query
 from crescando.query.logical.volatility import is_volatile
 from crescando.roles.protocol.commits import require_writable
+from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength
 
 if TYPE_CHECKING:
@@ -110,26 +112,42 @@ class LockingQuery(SqlPlan):
             self._strength = clause.strength
 
     def start(self, dispatcher: Dispatcher, params: Params, needs_handle: bool) -> Any:
-        """See `SqlPlan.start`. A query of one row by key is a single statement of the transaction."""
-        from crescando.client.transactions.dispatcher import TransactionDispatcher
+        """See `SqlPlan.start`. The caller may be a cursor, which must lock only the rows that it fetches."""
+        if not (dispatcher.is_transaction and isinstance(self.query, TableQuery)):
+            return None
+        transaction = cast("TransactionDispatcher", dispatcher)
+        if (handle := self._start_by_key(transaction, params)) is not None:
+            return handle if needs_handle or (answer := handle._peek()) is PENDING else answer
+        if (answer := self.lock_now(transaction, params, n_max=1)) is None or not needs_handle:
+            return answer
+        (done := Future[Any]()).set_result(answer)
+        return StatementHandle(StatementRun(dispatcher, 0.0), done)
 
-        if not (
-            self._strength is not None
-            and isinstance(dispatcher, TransactionDispatcher)
-            and isinstance(self.query, TableQuery)
-        ):
+    def _start_by_key(self, transaction: TransactionDispatcher, params: Params) -> Any:
+        """Return the handle of a query of one row by key, which is a single statement of the transaction."""
+        if self._strength is None or not isinstance(self.query, TableQuery):
             return None
         request, finish = self.query.bind(params)
-        flight: Any = dispatcher.read_locked(request, self._strength)
-        if flight is None:
+        flight: Any = transaction.read_locked(request, self._strength)
+        return None if flight is None else ReadHandle(transaction.home, finish, flight)
+
+    def lock_now(
+        self,
+        transaction: TransactionDispatcher,
+        params: Params,
+        *,
+        n_max: int,
+        written: TableSchema | None = None,
+    ) -> Answer | None:
+        """See `LockInput.lock_now`."""
+        if self._source is None or self._calls or self.functions or not transaction.may_lock_now:
             return None
-        handle = ReadHandle(dispatcher.home, finish, flight)
-        return handle if needs_handle or (answer := handle._peek()) is PENDING else answer
+        return self._source.lock_now(transaction, self.values(params), n_max, written)
 
     def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query."""
         from crescando.client.transactions.dispatcher import TransactionDispatcher
-        from crescando.query.for_update.rows import LockedRows, LockInput
+        from crescando.query.for_update.rows import NOW_ROWS_MAX, LockedRows, LockInput
 
         context, transaction = self._context, run.dispatcher
         if not isinstance(transaction, TransactionDispatcher):
@@ -144,8 +162,11 @@ class LockingQuery(SqlPlan):
         if not self._clauses.can_lock(transaction):
             with transaction.writing():
                 return self.query.run(run, params)
-        if run.fetches is None and (handle := self.start(transaction, params, needs_handle=True)) is not None:
-            return run.track(handle).result(run.left_s)
+        if run.fetches is None:
+            if (handle := self._start_by_key(transaction, params)) is not None:
+                return run.track(handle).result(run.left_s)
+            if (locked := self.lock_now(transaction, params, n_max=NOW_ROWS_MAX)) is not None:
+                return locked
         values = self.values(params)
 
         def outermost(query: Query) -> Any:

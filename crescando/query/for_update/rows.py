@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from copy import replace
 from functools import cached_property, partial
 from itertools import chain, repeat
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -27,6 +27,7 @@ from crescando.query.cut import plan_part
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.execute.running import StatementRun
+from crescando.query.execute.select import TableQuery
 from crescando.query.for_update.skipping import Skipping
 from crescando.query.for_update.stored import by_table, existing, result_of, taken, tuples
 from crescando.query.logical import walk
@@ -34,6 +35,7 @@ from crescando.query.logical.building import selecting, with_limit
 from crescando.query.logical.locks import Lock, LockedTable
 from crescando.query.logical.plan import OneRow, Query
 from crescando.query.logical.row_order import is_ordered
+from crescando.roles.protocol.requests import ReadOutcome
 from crescando.schema import DataType, TableSchema
 from crescando.sql.tree import LockStrength
 
@@ -44,6 +46,9 @@ PASSES_MAX = 4
 
 MOVES_MAX = 1_000
 """How often a statement follows rows that have moved before it could lock them."""
+
+NOW_ROWS_MAX = 64
+"""The rows that a query can lock, and those that it can skip, without a worker."""
 
 Row = tuple[StoredRow, ...]
 """The stored rows that make up a row of the result."""
@@ -92,6 +97,46 @@ class LockInput:
         answer: Answer = self._limited.run(run, ParamValues({**values, _LIMIT: limit}))
         return answer
 
+    @cached_property
+    def _simple(self) -> TableQuery | None:
+        """`_limited`, if `lock_now` can run it: as one read of a table with a key, with a limit."""
+        table, limit = self._tables[0], self._input.pipeline.limit
+        if limit is None or limit.offset is not None or walk.has_variable_bounds(self._input):
+            return None
+        if not (len(self._tables) == 1 and self.lock.is_repeatable and table.schema.declared_key):
+            return None
+        is_simple = isinstance(self._limited, TableQuery) and not self._limited.functions
+        return cast("TableQuery", self._limited) if is_simple else None
+
+    def lock_now(
+        self, transaction: TransactionDispatcher, values: ParamValues, n_max: int, written: TableSchema | None
+    ) -> Answer | None:
+        """Like `LockedRows.run`, for a limit of up to `n_max`. Return None instead of waiting."""
+        table, limit = self._tables[0], self._input.pipeline.limit
+        if table.lock.strength is LockStrength.KEY_SHARE or (query := self._simple) is None:
+            return None
+        assert limit is not None
+        _, n_wanted = row_bounds(
+            (Literal(None), Literal(None) if limit.count is None else limit.count), values
+        )
+        if n_wanted is None or not 0 < n_wanted <= n_max:
+            return None
+        n_spare = transaction.count_locked(table.schema) if table.lock.wait == "skip locked" else 0
+        request, finish = query.bind(ParamValues({**values, _LIMIT: n_wanted + min(n_spare, NOW_ROWS_MAX)}))
+        answers: list[Answer] = []
+
+        def keys_of(outcome: ReadOutcome) -> list[Values]:
+            answers.append(finish(outcome))
+            return tuples(answers[0]._columns[self._width :])
+
+        chosen = transaction.lock_first_now(request, keys_of, table.lock, n_wanted, written)
+        return None if chosen is None else self.result(answers[0], chosen)
+
+    def result(self, answer: Answer, chosen: Sequence[int]) -> Answer:
+        """Return some rows of the input, without the columns that identify them."""
+        width, indexes = self._width, np.array(chosen, np.int64)
+        return Answer.of(answer.position, answer.names[:width], taken(answer._columns[:width], indexes))
+
     def read_among(self, run: StatementRun, values: ParamValues, rows: set[Row]) -> Answer:
         """Return at least those of some rows that still qualify."""
         if self._by_keys is None or len(rows) > write_paths.LISTED_ROWS:
@@ -136,8 +181,7 @@ class LockedRows:
                 answer, chosen = self._lock_all(trails)
         else:
             answer, chosen = self._lock_first(offset + limit)
-        width, indexes = self._width, np.array(chosen[offset:], np.int64)
-        return Answer.of(answer.position, answer.names[:width], taken(answer._columns[:width], indexes))
+        return self._source.result(answer, chosen[offset:])
 
     def _lock_all(self, trails: Sequence[Trail]) -> tuple[Answer, list[int]]:
         """Lock the rows of the first result, wherever they move. Rows that appear later are left out."""

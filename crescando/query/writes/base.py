@@ -72,7 +72,7 @@ def follow_versions(run: StatementRun, catalog: Catalog) -> None:
 class WritePlan(RequestPlan):
     """The base of INSERT, UPDATE and DELETE.
 
-    A write with subqueries is planned a second time at each execution, with their `results` as constants.
+    A write with subqueries is usually planned again at each execution, with their `results` as constants.
     """
 
     is_write = True
@@ -174,9 +174,13 @@ class WritePlan(RequestPlan):
         values.update(subqueries.results(run, params))
         return self.run_with_results(run, params, values)
 
+    def specialized(self, values: ParamValues) -> tuple[Self, ParamValues]:
+        """Return the plan for the results of the subqueries in `values`, and its parameters."""
+        return type(self)(*self._unspecialized, values) if self._unspecialized else self, values
+
     def run_with_results(self, run: StatementRun, params: Any, values: ParamValues) -> Any:
         """Write, given the parameters and, in `values`, also the results of the subqueries."""
-        plan = type(self)(*self._unspecialized, values) if self._unspecialized else self
+        plan, values = self.specialized(values)
         if plan._failure is None:
             return plan.send(run, values)
         was_atomic = run.is_atomic

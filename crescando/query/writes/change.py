@@ -2,13 +2,15 @@
 
 from contextlib import nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.futures.waiting import wait
 from crescando.client.transactions import write_paths
 from crescando.client.transactions.buffer.layout import layout_of
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.client.transactions.merging.errors import UnmergeableError, declining
 from crescando.client.transactions.write_paths import Choice, Form, Route, WriteFacts
 from crescando.errors import (
@@ -27,7 +29,7 @@ from crescando.query.logical.writes import Change, Write
 from crescando.query.writes.base import WritePlan
 from crescando.query.writes.joined import JoinedWrite
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapshot, run_staged
-from crescando.query.writes.subqueries import Subqueries
+from crescando.query.writes.subqueries import Subqueries, compared_types
 from crescando.query.writes.terms import RequestTerms
 from crescando.roles.protocol.requests import Request
 
@@ -46,6 +48,31 @@ class UpdateOrDelete(WritePlan):
         self._binding = self.bound(template(assignments=tuple(assignments.items())))
         self._is_direct = set(self._binding.keys) == set(self.keys)
         self._coercing = template(assignments=self.coercing(assignments))
+        self._compared = (
+            compared_types(write, terms.keys) if self.subqueries and self.schema.declared_key else {}
+        )
+
+    def specialized(self, values: ParamValues) -> tuple[Self, ParamValues]:
+        """See `WritePlan.specialized`. A value of its column's type is a parameter of the same plan."""
+        bound = ParamValues(values)
+        for key, kind in self._compared.items():
+            if not isinstance(answer := values[key], Answer) or answer.types[0] is not kind:
+                return super().specialized(values)
+            bound[key] = answer.rows()[0][0] if len(answer) else None
+        return (self, bound) if self._compared else super().specialized(values)
+
+    def start(self, dispatcher: Dispatcher, params: Any, needs_handle: bool) -> Any:
+        """See `SqlPlan.start`. A write that claims a few rows with a locking subquery may need no worker."""
+        if self.subqueries is None:
+            return super().start(dispatcher, params, needs_handle)
+        is_simple = self.schema.declared_key and not (self._computed or self.functions)
+        if not (is_simple and isinstance(dispatcher, TransactionDispatcher)):
+            return None
+        values = self.values(params)
+        if (results := self.subqueries.results_now(dispatcher, values, self.schema)) is None:
+            return None
+        plan, values = self.specialized(ParamValues({**values, **results}))
+        return plan._submit(dispatcher, values, dispatcher.atomic_statements, needs_handle)
 
     def request(self, params: Any) -> Request:
         """Return the write's request."""

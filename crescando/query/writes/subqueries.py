@@ -1,31 +1,35 @@
 """Runs the uncorrelated subqueries of a write, before the write itself."""
 
 from collections import Counter
+from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import cached_property
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.answer_stream import AnswerStream
+from crescando.client.transactions.dispatcher import TransactionDispatcher
 from crescando.errors import ReadFailedError
 from crescando.expressions.binder.template import Params
+from crescando.expressions.expression import Call, conjuncts
 from crescando.query.execute.one_state import reading_one_state, stored_tables
 from crescando.query.execute.plans import PlanContext, SqlPlan, indented
 from crescando.query.execute.running import StatementRun
 from crescando.query.execute.steps import stream
 from crescando.query.extras import has_duckdb
 from crescando.query.for_update.correlated import is_correlated
-from crescando.query.for_update.query import plan_row_source
+from crescando.query.for_update.query import LockingQuery, plan_row_source
+from crescando.query.for_update.rows import NOW_ROWS_MAX
 from crescando.query.logical import plan
 from crescando.query.logical.building import evaluated_queries, standalone, used_tables
 from crescando.query.logical.determinism import is_deterministic
 from crescando.query.logical.given_rows import first_row_of, materialized
 from crescando.query.logical.locks import locking_queries
 from crescando.query.logical.volatility import has_effect
-from crescando.query.logical.writes import Insert, Write
+from crescando.query.logical.writes import Change, Insert, Write
 from crescando.query.typer import Typing
 from crescando.query.writes.failures import Failure, depends_on_rows
 from crescando.query.writes.one_position import Plans, on_one_state
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 
 ROWS = "\0rows"
 """The parameter that holds the result of the query of an INSERT: a stream, and then its next rows."""
@@ -41,6 +45,23 @@ def subquery_keys(write: Write) -> dict[plan.Query, str]:
     """Return the parameter that holds the result of each uncorrelated subquery in a write's expressions."""
     queries = dict.fromkeys(each.query for each in _uses(write))
     return {query: f"\0subquery {number}" for number, query in enumerate(queries)}
+
+
+def compared_types(write: Change, keys: Mapping[plan.Query, str]) -> dict[str, DataType]:
+    """Return the column type for each of `keys`, if all subqueries are conjuncts ``column = (SELECT ...)``.
+
+    Only integers qualify, whose constants need neither a cast nor normalisation.
+    """
+    found = []
+    for each in () if write.condition is None else conjuncts(write.condition):
+        match each.children() if isinstance(each, Call) and each.op == "=" else ():
+            case [
+                plan.Reference(target=plan.Field(name=name)),
+                plan.Reference(target=plan.Subquery(form="VALUE", query=query)),
+            ] if query in keys:
+                found.append((keys[query], write.target.schema.column(name).type))
+    are_plain = all(kind.is_integer for _, kind in found)
+    return dict(found) if are_plain and len(found) == len(keys) == len(_uses(write)) else {}
 
 
 class Subqueries:
@@ -89,6 +110,19 @@ class Subqueries:
             return self._results(run, params)
         with reading_one_state(run, self.tables) if self.tables else nullcontext():
             return self._results(run, params)
+
+    def results_now(
+        self, transaction: TransactionDispatcher, params: Params, written: TableSchema
+    ) -> Results | None:
+        """Like `results`, for the one subquery that locks a few rows. Return None instead of waiting."""
+        subquery, key = self._plans[0], next(iter(self._queries))
+        if len(self._plans) > 1 or not isinstance(subquery, LockingQuery):
+            return None
+        if len(self._queries[key].names) > 1:  # A list of rows can become too large a predicate.
+            return None
+        n_max = 1 if key in self._scalars else NOW_ROWS_MAX
+        answer = subquery.lock_now(transaction, params, n_max=n_max, written=written)
+        return None if answer is None else {key: answer}
 
     def _results(self, run: StatementRun, params: Params) -> Results:
         plans, context = self._plans, self._context

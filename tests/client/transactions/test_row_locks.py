@@ -13,7 +13,7 @@ import crescando
 from crescando.client.locks import locker
 from crescando.client.locks.table import LockTable
 from crescando.client.transactions import write_paths
-from crescando.client.transactions.buffer import locking_overlay
+from crescando.client.transactions.buffer import locking_overlay, row_statements
 from crescando.client.transactions.commit import rounds
 from crescando.client.transactions.forks.statement import ForkedChange
 from crescando.client.transactions.merging.errors import UnmergeableError
@@ -316,15 +316,21 @@ def test_a_statement_sees_a_commit_that_was_not_awaited(store):
 
 def test_an_upsert_that_races_with_another_client_conflicts_instead_of_violating(store, monkeypatch):
     upsert = "INSERT INTO cards VALUES (?, 7, 0) ON CONFLICT (code) DO UPDATE SET account = cards.account + 1"
-    original = locking_overlay.LockingOverlay._found
 
-    def found_after_insert(self, *arguments):
-        monkeypatch.undo()
-        other.sql(upsert, (1,))
-        return original(self, *arguments)
+    def insert_before(owner, name):
+        original = getattr(owner, name)
+
+        def after_insert(self, *arguments):
+            monkeypatch.undo()
+            other.sql(upsert, (1,))
+            return original(self, *arguments)
+
+        monkeypatch.setattr(owner, name, after_insert)
 
     with store.session("other") as other:
-        monkeypatch.setattr(locking_overlay.LockingOverlay, "_found", found_after_insert)
+        # These follow the lookup of the code, in the overlay and in a statement on one row.
+        insert_before(locking_overlay.LockingOverlay, "_found")
+        insert_before(row_statements.Insert, "run")
         store.run_transaction(lambda tx: tx.sql(upsert, (2,)), locks=True)
     assert store.sql("SELECT * FROM cards").rows() == [(1, 7, 1)]
 

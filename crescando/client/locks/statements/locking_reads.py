@@ -1,11 +1,11 @@
 """Lock the rows of a query that has a clause such as FOR UPDATE."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
-from crescando.client.execution.local_rows import physical_rows
+from crescando.client.execution.local_rows import outcome_of, physical_rows
 from crescando.client.futures.waiting import Steps
 from crescando.client.locks.locker import Locker
 from crescando.client.locks.statements.table_locks import LockMode
@@ -16,7 +16,7 @@ from crescando.client.transactions.buffer.reads import ReadSet
 from crescando.client.transactions.commit.certification import for_current_version
 from crescando.client.transactions.workspace import Workspace
 from crescando.errors import ConflictError, LockNotAvailableError, RefusedError
-from crescando.roles.protocol.requests import Request, SchemaChanged
+from crescando.roles.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.sql.tree import LockStrength, RowLock
 
@@ -38,6 +38,53 @@ def read_locked(work: Workspace, request: Request, strength: LockStrength) -> St
         raise
     overlay.is_used = True
     return [outcome]
+
+
+def lock_first_now(
+    work: Workspace,
+    request: Request,
+    keys_of: Callable[[ReadOutcome], Sequence[Values]],
+    lock: RowLock,
+    n_wanted: int,
+    written: TableSchema | None,
+) -> list[int] | None:
+    """Run a limited read on the only replica, and lock its first rows; return their indexes in `keys_of`.
+
+    Return None if that needs a wait, or further rows; the caller then releases the locks. `written` is the
+    table of the write whose subquery this is, which must be locked before the read.
+    """
+    locker, schema, limit = work.locker, request.schema, request.shape.limit
+    assert locker is not None
+    assert schema is not None
+    # With these, a lock that is refused need not have a holder.
+    if locker.is_central(schema.shared_id) or locker.table.implicit or locker.table.queues.gates:
+        return None
+    for table, mode in ((written, LockMode.ROW_EXCLUSIVE), (schema, LockMode.LOCKED_ROWS)):
+        if table is not None and (table.locked_by or not locker.try_lock_table(table.id, mode)):
+            return None
+    overlay = work.overlay_of(schema)
+    assert isinstance(overlay, LockingOverlay)
+    if overlay.log or limit is None or (rows := overlay.read_now(request.shape, request.parameters)) is None:
+        return None
+    position, name_of = overlay.reads.position, overlay.layout.lock_namer(schema.declared_key)
+    keys, chosen = keys_of(outcome_of(request.shape, rows, position)), list[int]()
+    for at, key in enumerate(keys):
+        if len(chosen) == n_wanted:
+            break
+        if locker.try_acquire(name_of(key), lock.strength):
+            chosen.append(at)
+        elif lock.wait != "skip locked":
+            return None
+    if len(chosen) < n_wanted and len(keys) >= request.parameters[limit.index]:
+        return None
+    # If the replica has executed nothing since the read, the locked rows are still its result.
+    if overlay.lock_now([keys[at] for at in chosen], lock.strength) is None:
+        return None
+    if overlay.reads.position != position:
+        return None
+    work.blind.clear()
+    overlay.is_used = True
+    return chosen
 
 
 def lock_rows(

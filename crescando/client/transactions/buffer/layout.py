@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from crescando.catalog.constraints import Check, Key, Unique
+from crescando.catalog.constraints import Check, ForeignKey, Key, Unique
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.execution.local_rows import hashable
@@ -21,9 +21,15 @@ from crescando.client.integrity.checks import BoundCheck, row_condition
 from crescando.client.integrity.keys import ComputedKey
 from crescando.client.memory.row_memory import claim_rows
 from crescando.client.transactions.atomic.infallible import fixed_columns
+from crescando.common.scopes import merged
 from crescando.compute.expressions.constants import as_value
 from crescando.compute.expressions.row_hash import hash_each, hash_rows
-from crescando.compute.statement.partition import carries_positions, position_of, with_positions
+from crescando.compute.statement.partition import (
+    carries_positions,
+    position_function,
+    position_of,
+    with_positions,
+)
 from crescando.compute.statement.ranges import (
     key_constant,
     key_ranges,
@@ -78,6 +84,7 @@ class TableLayout:
     def __init__(self, schema: TableSchema) -> None:
         self.schema, self.shared_id = schema, schema.shared_id
         self.ids = tuple(column.id for column in schema.columns)
+        self._names = schema.column_names
         self.types = tuple(column.type for column in schema.columns)
         self.indices = {column: index for index, column in enumerate(self.ids)}
         self.key_indices = [schema.column_names.index(name) for name in schema.declared_key]
@@ -106,12 +113,13 @@ class TableLayout:
         self._by_keys = self.shape(
             Kind.READ, conjunction(_tests("in", self._key)), projections=self._all_columns
         )
+        self._writing = {kind: self.shape(kind, columns=self.ids) for kind in (Kind.INSERT, Kind.UPSERT)}
         self._last_named: tuple[Request | None, Any] = None, None
         self._resolver = RangeResolver(schema, self._by_key.where)
         self._shapes: dict[Hashable, Shape] = {}
         self.lookups: dict[Hashable, Any] = {}
         """The instances of `rounds.Lookup`."""
-        self.row_statements: dict[int, Any] = {}
+        self.row_statements: dict[Hashable, Any] = {}
         """The plans of `row_statements`, by the identity of their shapes."""
         self._lock_namers: dict[Key, Callable[[Values], Name]] = {}
         self.checks = [BoundCheck(each, schema) for each in schema.enforced_beyond_key if row_condition(each)]
@@ -142,7 +150,7 @@ class TableLayout:
 
     def indices_of(self, names: Iterable[str]) -> tuple[int, ...]:
         """Return the positions of columns in a row."""
-        return tuple(map(self.schema.column_names.index, names))
+        return tuple(map(self._names.index, names))
 
     def parts_of(self, key: Key) -> Parts:
         """Return the form of a key that `projector` and `among` take."""
@@ -165,6 +173,21 @@ class TableLayout:
             x.columns for x in self.schema.enforced_beyond_key if isinstance(x, Unique) and x.is_on_columns
         ]
         return {each: projector(self, self.indices_of(each)) for each in keys}
+
+    @cached_property
+    def other_keys(self) -> list[Key]:
+        """The enforced unique keys other than the primary key."""
+        return [each.key for each in self.schema.enforced_beyond_key if isinstance(each, Unique)]
+
+    @cached_property
+    def foreign_keys(self) -> list[ForeignKey]:
+        """The enforced foreign keys."""
+        return [each for each in self.schema.enforced_beyond_key if isinstance(each, ForeignKey)]
+
+    @cached_property
+    def required(self) -> frozenset[int]:
+        """The ids of the columns that cannot be NULL."""
+        return frozenset(each.id for each in self.schema.columns if not each.nullable)
 
     @cached_property
     def _unique_values(self) -> Callable[[Values], Values]:
@@ -348,9 +371,10 @@ class TableLayout:
 
     def write(self, kind: Kind, rows: Sequence[Values]) -> Request:
         """Return a request that inserts or upserts complete rows."""
-        schema, shape = self.schema, self.shared_shape(kind, None, columns=self.ids)
+        schema, shape = self.schema, self._writing[kind]
         if len(rows) == 1 and not carries_positions(schema):
-            position = position_of(schema, rows[0][self._partition])
+            value = rows[0][self._partition]
+            position = position_of(schema, None) if value is None else self._position(value)
             return Request(
                 shape, cast("Any", Row(self.types, rows[0])), (KeyRange(position, position),), schema=schema
             )
@@ -365,8 +389,24 @@ class TableLayout:
         kind = Kind.UPSERT
         if self.schema.global_key:  # Storage cannot upsert, since the old row may be in another partition.
             deleted, kind = list(rows), Kind.INSERT
-        writes = [self.delete(*self.key_predicate(deleted, seed))] if deleted else []
+        writes = [self._delete_keys(deleted, seed)] if deleted else []
         return writes + ([self.write(kind, kept)] if kept else [])
+
+    def _delete_keys(self, keys: Sequence[Values], seed: int) -> Request:
+        schema = self.schema
+        if len(self._key) > 1 or len(keys) > FEW or schema.global_key or carries_positions(schema):
+            return self.delete(*self.key_predicate(keys, seed))
+        values = tuple([value for (value,) in keys])
+        ranges = merged([KeyRange(each, each) for each in map(self._position, values)])
+        return Request(self._deleting, (values,), ranges, schema=schema)
+
+    @cached_property
+    def _deleting(self) -> Shape:
+        return self.shared_shape(Kind.DELETE, self._by_keys.where)
+
+    @cached_property
+    def _position(self) -> Callable[[Any], int]:
+        return position_function(self.schema)
 
     def delete(self, where: Term | None, parameters: Values) -> Request:
         """Return a request that deletes the matching rows."""

@@ -33,7 +33,7 @@ from crescando.client.transactions.commit.rounds import SHARED_MAX, Rounds
 from crescando.client.transactions.sender import Sender
 from crescando.client.transactions.versions import bound_to
 from crescando.compute.statement.ranges import key_ranges
-from crescando.compute.statement.shape import Kind, Projection, Term
+from crescando.compute.statement.shape import Kind, Projection, Shape, Term
 from crescando.engine.write_results import Count
 from crescando.errors import ConflictError
 from crescando.roles.protocol.commits import CONFLICT_MESSAGE
@@ -101,12 +101,9 @@ class LockingOverlay(KeyedOverlay):
         return found
 
     def _look_up_one(self, lookup: Lookup, values: Values) -> Steps[list[Values]]:
-        shape, after = lookup.of_one, self.locker.read_after(self.layout.shared_id)
-        now = None if shape is None else self._rounds.read_now(shape, values, after)
-        if now is None:
+        if lookup.of_one is None or (rows := self.read_now(lookup.of_one, values)) is None:
             return (yield from self.look_up(lookup, [values])).get(values, [])
-        self.reads.position = Position(now[0])
-        return now[1]
+        return rows
 
     def row(self, key: Values, lock: Name | None, passed: LockedRow | None) -> Steps[Values | None]:
         """Return the current row with a key. If the caller holds its `lock`, the commit validates it."""
@@ -130,6 +127,14 @@ class LockingOverlay(KeyedOverlay):
             self.locker.remember(found, values, (yield from self._look_up_one(lookup, values)))
         return found[values]
 
+    def owner_of(self, lookup: Lookup, values: Values) -> Steps[list[Values]]:
+        """Like `probed`, for a unique key whose row the caller then locks. Validating that row suffices."""
+        if values in self.found.get(lookup, ()):
+            return self.found[lookup][values]
+        if not (rows := (yield from self._look_up_one(lookup, values))):
+            self.locker.remember(self.found.setdefault(lookup, {}), values, rows)
+        return rows
+
     def has_local(self, lookup: Lookup, values: Values) -> bool:
         """Return whether a row that the transaction has written has some values."""
         return bool(self._rows) and self.local_counts(lookup.indices).get(values, 0) > 0
@@ -138,6 +143,54 @@ class LockingOverlay(KeyedOverlay):
     def has_probes(self) -> bool:
         """See `Overlay.has_probes`."""
         return len(self.found) > 1
+
+    def put(self, rows: dict[Values, Values | None]) -> None:
+        """Give locked keys these rows, where None deletes one, and log the rows instead of a statement."""
+        for key, row in rows.items():
+            self.set_row(key, row)
+        self.log += self.layout.replace(rows, self.reads.seed() if len(rows) > 1 else 0)
+
+    # Reads of the only replica. Each returns None if it would have to wait.
+
+    def read_now(self, shape: Shape, parameters: Values) -> list[Values] | None:
+        """Return the stored rows of a read."""
+        now = self._rounds.read_now(shape, parameters, self.locker.read_after(self.layout.shared_id))
+        if now is None:
+            return None
+        self.reads.position = Position(now[0])
+        return now[1]
+
+    def _look_up_now(self, lookup: Lookup, values: Sequence[Values]) -> Found | None:
+        seed = self.reads.seed() if len(values) > 1 and len(values[0]) > 1 else 0
+        rows = self.read_now(*lookup.statement(values, seed))
+        return None if rows is None else lookup.grouped(rows)
+
+    def keys_now(self, lookup: Lookup, values: Sequence[Values]) -> list[Values] | None:
+        """Like `probed`, but return the keys of the rows. It is also None if a write has involved one."""
+        known = self.found.setdefault(lookup, {})
+        if unknown := [each for each in values if each not in known]:
+            if (found := self._look_up_now(lookup, unknown)) is None:
+                return None
+            self.locker.remember_all(known, {each: found.get(each, []) for each in unknown})
+        keys = [hashable(row[len(each) :]) for each in values for row in known[each]]
+        if self._rows and (any(map(self.is_written, keys)) or any(self.has_local(lookup, x) for x in values)):
+            return None
+        return keys
+
+    def lock_now(self, keys: Sequence[Values], strength: LockStrength) -> list[Values] | None:
+        """Lock and return rows that the transaction has not written. It is also None if one is missing."""
+        unknown = {}
+        for key, name in zip(keys, self._names(keys), strict=True):
+            if not self.locker.try_acquire(name, strength):
+                return None
+            if key not in self._locked:
+                unknown[key] = name
+        if unknown:
+            if (found := self._look_up_now(self._by_key, list(unknown))) is None:
+                return None
+            self._keep_all(unknown, found)
+        rows = [row for key in keys for row in self._locked[key]]
+        return rows if len(rows) == len(keys) else None
 
     # Locks.
 
@@ -313,11 +366,9 @@ class LockingOverlay(KeyedOverlay):
         layout, where = self.layout, request.shape.where
         if not self.has_stored_rows:
             return self._combine(request, where, self._rows.items(), None)
-        after = self.locker.read_after(layout.shared_id)
         # A few rows are cheaper to replace here than to exclude in the store.
-        if now := self._rounds.read_now(layout.whole_rows(where), request.parameters, after):
-            self.reads.position = Position(now[0])
-            rows = dict(zip(map(layout.key_of, now[1]), now[1], strict=True)) | self._rows
+        if (stored := self.read_now(layout.whole_rows(where), request.parameters)) is not None:
+            rows = dict(zip(map(layout.key_of, stored), stored, strict=True)) | self._rows
             return self._combine(request, where, rows.items(), None)
         return (yield from self.read_together(self._sender, [(self, request)], is_recorded=False))[0]
 

@@ -1,18 +1,19 @@
 """Statements on one row, in a READ COMMITTED transaction with row locks.
 
-Most statements of short transactions insert one row or name one primary key. What they must lock, look up and
-verify depends only on their shape, so it is determined once.
+Most statements of short transactions insert or upsert one row, or name one primary key. What they must lock,
+look up and verify depends only on their shape, so it is determined once.
 
 Only statements that succeed run here. Any other is *declined* before it changes a row: the caller releases
 its locks and executes it on the `Overlay`, which alone reports errors.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container, Hashable
 from operator import itemgetter
 from typing import Any, NamedTuple
 
 from crescando.catalog.constraints import ForeignKey, Key, Unique
 from crescando.client.execution.backend import Backend
+from crescando.client.execution.batches import combine_writes, writes_of
 from crescando.client.execution.current_values import CurrentValues
 from crescando.client.execution.generated import with_generated
 from crescando.client.execution.generation import with_value
@@ -25,9 +26,10 @@ from crescando.client.transactions.buffer.layout import Name, TableLayout, Value
 from crescando.client.transactions.buffer.locking_overlay import LockingOverlay
 from crescando.client.transactions.buffer.lookups import Lookup
 from crescando.client.transactions.buffer.overlay import Overlay
+from crescando.client.transactions.buffer.row_cascades import Cascade
 from crescando.compute.scalar.terms import prepare_assignment, prepare_term
 from crescando.compute.statement.functions import Cause
-from crescando.compute.statement.shape import Kind, Row, Shape, column_of
+from crescando.compute.statement.shape import Kind, Row, Shape, Term, column_of
 from crescando.engine.write_results import Count
 from crescando.locking.modes import LockMode
 from crescando.roles.protocol.requests import Request, SchemaChanged, WriteOutcome
@@ -53,6 +55,12 @@ class _Index(NamedTuple):
 
 
 class _Statement:
+    needs_replica = False
+    """Whether it is declined unless the store's only replica is in this process.
+
+    Its lookups follow each other, whereas the overlay sends them together.
+    """
+
     def __init__(self, layout: TableLayout, shape: Shape) -> None:
         self._layout, self._shape, schema = layout, shape, layout.schema
         self._name = layout.lock_namer(schema.declared_key)
@@ -150,22 +158,49 @@ class _Statement:
         return (Count(FULL_RING, n_rows, 0, None, tuple(columns)),)
 
 
-class ByKey(_Statement):
-    """A read, update or delete of one key. It changes no key, and deletes no row that may be referenced."""
+class _OnStoredRow(_Statement):
+    """A statement that finds its row by a key, and then tests the predicate `where` on it."""
 
-    def __init__(self, layout: TableLayout, shape: Shape) -> None:
+    def __init__(self, layout: TableLayout, shape: Shape, where: Term | None) -> None:
         super().__init__(layout, shape)
-        _, rest, plain = layout.key_parameters(shape)
         indices, columns = layout.indices, layout.schema.columns
-        self._key: Callable[[Values], Values] = (
-            itemgetter(*plain) if len(plain) > 1 else itemgetter(slice(plain[0], plain[0] + 1))
-        )
-        self._test = None if rest is None else prepare_term(rest, indices)
-        self._outputs = [prepare_term(each, indices) for each in outputs_of(shape)]
+        self._test = None if where is None else prepare_term(where, indices)
         self._assignments = [
             (at := indices[each.column], prepare_assignment(columns[at], each.term, indices))
             for each in shape.assignments
         ]
+
+    def _updated(
+        self, overlay: LockingOverlay, name: Name, row: Values, parameters: Values, tables: Tables
+    ) -> Steps[Values | None]:
+        """Return the new version of a locked row, or None unless it is certain to be valid."""
+        values = list(row)
+        for index, assign in self._assignments:
+            values[index] = value = assign(row, parameters)
+            if type(value) is Cause:
+                return None
+        after = tuple(values)
+        if self._unique and not (
+            yield from overlay.locker.take_free(name, self._layout.strength_of(row, after))
+        ):
+            return None
+        if self._has_constraints and not (yield from self._is_valid(overlay, row, after, tables)):
+            return None
+        return after
+
+
+class ByKey(_OnStoredRow):
+    """A read, update or delete of one key. An update changes no key."""
+
+    def __init__(self, layout: TableLayout, shape: Shape) -> None:
+        _, rest, plain = layout.key_parameters(shape)
+        super().__init__(layout, shape, rest)
+        self._key: Callable[[Values], Values] = (
+            itemgetter(*plain) if len(plain) > 1 else itemgetter(slice(plain[0], plain[0] + 1))
+        )
+        self._outputs = [prepare_term(each, layout.indices) for each in outputs_of(shape)]
+        self._cascade = Cascade(layout) if shape.kind is Kind.DELETE and layout.schema.referenced_by else None
+        self.needs_replica = self._cascade is not None
         self._can_borrow = bool(shape.assignments) and not (self._unique or self._foreign)
         self._strength = {Kind.UPDATE: _NO_KEY_UPDATE, Kind.DELETE: _UPDATE}.get(shape.kind)
         self._is_blind = self._can_borrow and not shape.returning and (rest is None or is_total(rest))
@@ -189,6 +224,8 @@ class ByKey(_Statement):
         name, mark, strength, passed = self._name(key), locker.mark(), self._strength or strength, None
         if locker.lenders and (name in locker.held or (strength is None and locker.is_contended(name))):
             return None
+        if self._cascade is not None and (locker.lenders or not locker.try_acquire(name, _UPDATE)):
+            return None  # It is declined so often that it could lose its place in the queue after a wait.
         if strength is not None and not (yield from locker.take_free(name, strength)):
             borrows = self._can_borrow and (is_alone or self._is_blind)
             if locker.lenders and not borrows:
@@ -222,15 +259,12 @@ class ByKey(_Statement):
         after = None
         if row is not None:
             if self._assignments:
-                values = list(row)
-                for index, assign in self._assignments:
-                    values[index] = value = assign(row, parameters)
-                    if type(value) is Cause:
-                        return None
-                after = tuple(values)
-            if self._unique and not (yield from locker.take_free(name, self._layout.strength_of(row, after))):
-                return None
-            if self._has_constraints and not (yield from self._is_valid(overlay, row, after, tables)):
+                if (after := (yield from self._updated(overlay, name, row, parameters, tables))) is None:
+                    return None
+            elif self._cascade is not None:
+                if not self._cascade.run(overlay, row, tables):
+                    return None
+            elif self._has_constraints and not (yield from self._is_valid(overlay, row, None, tables)):
                 return None
             if is_blind:
                 blind.add(overlay, key, request)
@@ -255,6 +289,12 @@ class Insert(_Statement):
         self._key = projector(layout, layout.key_indices) if layout.key_indices else None
         self.identities = [(x, ids.index(x.id)) for x in schema.columns if x.identity and x.id in ids]
 
+    def row_of(self, request: Request) -> Values:
+        """Return the row of a request, with NULL in the omitted columns."""
+        given: Any = request.parameters
+        row: Values = self._complete((*given.values, None))[:-1]
+        return row
+
     def generated(
         self, overlay: Overlay, request: Request, backend: Backend, current: CurrentValues
     ) -> Steps[tuple[Request, dict[int, int]] | None]:
@@ -276,8 +316,7 @@ class Insert(_Statement):
         self, overlay: Any, request: Request, tables: Tables, supplied: dict[int, int] | None
     ) -> Steps[WriteOutcome | None]:
         """Return the outcome, or None. The overlay is a `LockingOverlay` if the table has a primary key."""
-        given: Any = request.parameters
-        row, locker, key = self._complete((*given.values, None))[:-1], overlay.locker, None
+        row, locker, key = self.row_of(request), overlay.locker, None
         if self._key is not None:
             name = self._name(key := self._key(row))
             if (locker.lenders and name in locker.held) or not (
@@ -296,17 +335,93 @@ class Insert(_Statement):
         return WriteOutcome(overlay.reads.position, self._counts(None, row))
 
 
-def row_statement(layout: TableLayout, request: Request) -> ByKey | Insert | None:
+class Upsert(_OnStoredRow):
+    """ON CONFLICT DO UPDATE of one row by a unique key. Its request is the update, followed by the insert."""
+
+    needs_replica = True
+
+    def __init__(self, layout: TableLayout, update: Shape, insert: Insert, key: tuple[str, ...]) -> None:
+        super().__init__(layout, update, update.where)
+        self._insert, self.identities = insert, insert.identities
+        self._arbiter = _Index.of(projector(layout, layout.indices_of(key)), layout, key)
+
+    def generated(
+        self, overlay: Overlay, request: Request, backend: Backend, current: CurrentValues
+    ) -> Steps[tuple[Request, dict[int, int]] | None]:
+        """See `Insert.generated`."""
+        update, insert = writes_of(request)
+        if (generated := (yield from self._insert.generated(overlay, insert, backend, current))) is None:
+            return None
+        return combine_writes([update, generated[0]]), generated[1]
+
+    def run(
+        self, overlay: LockingOverlay, request: Request, tables: Tables, supplied: dict[int, int] | None
+    ) -> Steps[WriteOutcome | None]:
+        """Return the outcome of the one write that applies, or None."""
+        (step,), (project, name_of, lookup), locker = request.steps, self._arbiter, overlay.locker
+        insert = Request(step.shape, step.parameters, request.ranges, schema=step.schema)
+        values = project(proposed := self._insert.row_of(insert))
+        if locker.lenders or None in values or overlay.has_local(lookup, values):
+            return None
+        if not (yield from locker.take_free(name_of(values), _NO_KEY_UPDATE)):
+            return None
+        if not (stored := (yield from overlay.owner_of(lookup, values))):
+            return (yield from self._insert.run(overlay, insert, tables, supplied))
+        for check in self._layout.checks:
+            check.verify_row(proposed)
+        name = self._name(key := hashable(stored[0][len(values) :]))
+        if overlay.is_written(key) or not (yield from locker.take_free(name, _NO_KEY_UPDATE)):
+            return None
+        # The predicate also finds a row that has changed before it was locked.
+        row = yield from overlay.row(key, name, None)
+        if row is None or self._test is None or self._test(row, request.parameters) is not True:
+            return None
+        if (after := (yield from self._updated(overlay, name, row, request.parameters, tables))) is None:
+            return None
+        overlay.put({key: after})
+        return WriteOutcome(overlay.reads.position, self._counts(row, after))
+
+
+type RowStatement = ByKey | Insert | Upsert
+
+
+def row_statement(layout: TableLayout, request: Request) -> RowStatement | None:
     """Return the plan of a request, or None if it is not a statement on one row."""
-    shape = request.shape
-    if request.steps or (type(request.parameters) is not Row if shape.columns else request.arbiters):
+    shape, steps = request.shape, request.steps
+    key: Hashable = id(shape)
+    if steps:
+        if request.arbiters is None or len(steps) > 1 or type(steps[0].parameters) is not Row:
+            return None
+        key = key, id(steps[0].shape), request.arbiters.keys
+    elif type(request.parameters) is not Row if shape.columns else request.arbiters:
         return None
-    found: tuple[Shape, ByKey | Insert | None] | None = layout.row_statements.get(id(shape))
+    found: tuple[object, RowStatement | None] | None = layout.row_statements.get(key)
     if found is None:
         if len(layout.row_statements) >= _PLANS_MAX:
             layout.row_statements.clear()
-        found = layout.row_statements[id(shape)] = shape, _planned(layout, shape)
+        plan = _planned_upsert(layout, request) if steps else _planned(layout, shape)
+        # The entry keeps the shapes alive, so that their ids are not reused.
+        found = layout.row_statements[key] = [shape, *(each.shape for each in steps)], plan
     return found[1]
+
+
+def _planned_upsert(layout: TableLayout, request: Request) -> Upsert | None:
+    update, arbiters, schema = request.shape, request.arbiters, layout.schema
+    assert arbiters is not None
+    if update.kind is not Kind.UPDATE or arbiters.replaces or not schema.declared_key:
+        return None
+    for unique in schema.established:
+        is_plain = isinstance(unique, Unique) and unique.is_on_columns and not unique.is_deferrable
+        if is_plain and arbiters.keys == (unique.columns,):
+            fixed = layout.placing_indices.union(layout.indices_of(unique.columns))
+            insert = _planned(layout, request.steps[0].shape)
+            if isinstance(insert, Insert) and not _assigns(layout, update, fixed):
+                return Upsert(layout, update, insert, unique.columns)
+    return None
+
+
+def _assigns(layout: TableLayout, shape: Shape, indices: Container[int]) -> bool:
+    return any(layout.indices[each.column] in indices for each in shape.assignments)
 
 
 def _planned(layout: TableLayout, shape: Shape) -> ByKey | Insert | None:
@@ -319,6 +434,5 @@ def _planned(layout: TableLayout, shape: Shape) -> ByKey | Insert | None:
             isinstance(each, Unique) for each in schema.enforced_beyond_key
         )
         return Insert(layout, shape) if is_complete and can_probe else None
-    moves = any(layout.indices[each.column] in layout.placing_indices for each in shape.assignments)
-    is_plain = not (moves or (shape.kind is Kind.DELETE and schema.referenced_by))
-    return ByKey(layout, shape) if is_plain and layout.key_parameters(shape)[2] else None
+    moves = _assigns(layout, shape, layout.placing_indices)
+    return ByKey(layout, shape) if layout.key_parameters(shape)[2] and not moves else None
