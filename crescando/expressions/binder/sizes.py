@@ -5,10 +5,9 @@ values are counted.
 """
 
 from collections.abc import Iterable, Sequence
-from itertools import chain
 from typing import Any
 
-from crescando.compute.statement.shape import Column
+from crescando.compute.statement.shape import Column, Row
 from crescando.errors import StatementError
 from crescando.roles.protocol.requests import Request
 
@@ -80,7 +79,13 @@ def bytes_of_all(parameters: Iterable[object]) -> int:
 
 def size_of(request: Request) -> int:
     """Estimate the encoded size of the parameters of all writes of a request."""
-    return bytes_of_all(chain(request.parameters, *(step.parameters for step in request.steps)))
+    return bytes_of_parameters([request.parameters, *[step.parameters for step in request.steps]])
+
+
+def bytes_of_parameters(statements: Iterable[Sequence[object]]) -> int:
+    """Estimate the encoded size of the parameters of some statements. A `Row` is not converted to columns."""
+    lists = [each.values if type(each) is Row else each for each in statements]
+    return bytes_of_all([value for values in lists for value in values if type(value) is not int])
 
 
 def checked_size(request: Request, bytes_max: int) -> Request:

@@ -147,8 +147,9 @@ def rows_named(dispatcher: Dispatcher, write: Request) -> int | None:
 
 def has_invalid_values(insert: Request | BatchStep) -> bool:
     """Return whether an insert has a date or timestamp outside the calendar, which binding lets pass."""
-    if type(insert.parameters) is Row and not any(each in TEMPORAL for each in insert.parameters.types):
-        return False  # Its columns need not be built.
+    if type(row := insert.parameters) is Row:  # Its columns need not be built.
+        given = zip(row.types, row.values, strict=True)
+        return not all(x is None or kind.descriptor.admits(x) for kind, x in given if kind in TEMPORAL)
     columns: Sequence[Column] = insert.parameters
     errors = (domain_errors(each.type, each.values) for each in columns if each.type in TEMPORAL)
     return any(each is not None and each.any() for each in errors)

@@ -3,13 +3,14 @@
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.catalog.constraints import ForeignKey, Key, Unique
+from crescando.catalog.constraints import Key, Unique
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.local_rows import hashable
 from crescando.client.transactions.atomic.guarded import Guard
 from crescando.client.transactions.atomic.infallible import has_invalid_values
 from crescando.client.transactions.buffer.enforcement import verify_inserted
 from crescando.client.transactions.buffer.layout import TableLayout, layout_of, projector
+from crescando.client.transactions.buffer.lookups import Lookup
 from crescando.compute.statement.ranges import key_ranges
 from crescando.compute.statement.shape import Kind, Row
 from crescando.errors import ConstraintError
@@ -32,7 +33,7 @@ class InsertedRows:
             project = projector(self._layout, self._layout.parts_of(names))
             rows = (row for each in self._inserts for row in self._layout.inserted_rows(each))
             return [each for each in map(project, rows) if None not in each]
-        columns = [self._layout.schema.column(name) for name in names]
+        columns = [self._layout.schema.columns[index] for index in self._layout.indices_of(names)]
         lists = [self._column(column.id) for column in columns]
         if any(column.type.is_float for column in columns):
             lists = [list(hashable(each)) for each in lists]
@@ -70,21 +71,21 @@ def insert_guards(
     schema = inserts[0].schema
     assert schema is not None
     layout = layout_of(dispatcher, schema)
-    rows, required = InsertedRows(layout, inserts), {each.id for each in schema.columns if not each.nullable}
-    if any(has_invalid_values(x) or not required.issubset(x.shape.columns) for x in inserts):
-        return None
+    rows, is_unique = InsertedRows(layout, inserts), not skips_duplicates
+    for each in inserts:
+        if has_invalid_values(each) or not layout.required.issubset(each.shape.columns):
+            return None
+        is_unique = is_unique and each.shape.kind is Kind.INSERT
     if not rows.satisfy_checks():
         return None
-    is_unique = all(each.shape.kind is Kind.INSERT for each in inserts) and not skips_duplicates
-    keys = [each.key for each in schema.enforced_beyond_key if isinstance(each, Unique)]
-    guards = []
+    keys, guards = layout.other_keys, []
     for names in [schema.declared_key, *keys] if schema.declared_key and is_unique else keys:
         values = rows.values(names)
         if len(set(values)) < len(values):
             return None
         guards += _guard(dispatcher, layout, names, values, must_exist=False)
-    for key in schema.enforced_beyond_key:
-        if isinstance(key, ForeignKey) and (needed := dict.fromkeys(rows.values(key.columns))):
+    for key in layout.foreign_keys:
+        if needed := dict.fromkeys(rows.values(key.columns)):
             parent = schema if key.table == schema.name else dispatcher.catalog().get(key.table)
             if parent is None or (schema.name, key) not in [(x.table, x.key) for x in parent.referenced_by]:
                 return None
@@ -116,6 +117,11 @@ def _guard(
     if not values:
         return []
     are_tuples = isinstance(names, Unique) or len(names) > 1
+    if len(values) == 1 and not isinstance(names, Unique):
+        read = Lookup.probing(layout, layout.parts_of(names)).read(
+            values if are_tuples else [tuple(values)], 0
+        )
+        return [Guard(layout, read.shape.where, read.parameters, read.ranges, int(must_exist))]
     columns = list(zip(*values, strict=True)) if are_tuples else [tuple(values)]
     seed = int.from_bytes(dispatcher.nonce()[:7], "little") if are_tuples else 0
     where, parameters = layout.among(layout.parts_of(names), columns, seed)

@@ -14,12 +14,10 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count, groupby
-from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
-from crescando.catalog.constraints import Check, Unique
 from crescando.client.execution.batches import (
     BatchSource,
     Rebindable,
@@ -174,23 +172,29 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
 
 def _involved_tables(session: Dispatcher, request: Request) -> list[int]:
     tables = []
-    for schema in (request.schema, *map(attrgetter("schema"), request.steps)):
-        if schema is not None:
-            tables.append(schema.id)
-            for rule in (*schema.enforced, *schema.referenced_by):
-                if not isinstance(rule, Check | Unique) and (other := session.catalog().get(rule.table)):
-                    tables.append(other.id)
+    for schema in {
+        id(x.schema): x.schema for x in (request, *request.steps) if x.schema is not None
+    }.values():
+        tables += [schema.id, *[each.id for each in _relatives(session, schema)]]
     return tables
+
+
+def _relatives(session: Dispatcher, schema: TableSchema) -> list[TableSchema]:
+    """Return the current definitions of the other tables that share a foreign key with one."""
+    if (found := session.statements.get(key := ("relatives", id(schema)))) is None:
+        session.cache(key, found := (sorted(related_names(schema) - {schema.name}), schema))
+    return [each for each in map(session.catalog().get, found[0]) if each is not None] if found[0] else []
 
 
 def _prefers_transaction(session: Dispatcher, request: Request) -> bool:
     """Transactions share a round, whereas guarded writes are validated one by one but need no lookup."""
     from crescando.client.transactions.atomic.claimed import names_few_rows
+    from crescando.client.transactions.commit.rounds import Rounds
 
     if session.party is None or not session.locking.is_default or _schema(request).fence is not None:
         return False
     if _is_row_statement(session, request):
-        return True
+        return not (request.shape.columns and Rounds.of(session).is_alone())
     is_being_written = LockTable.of(session).is_being_written(_schema(request).id)
     return is_being_written and names_few_rows(session, writes_of(request))
 
@@ -957,7 +961,8 @@ def _has_locked_relative(session: Dispatcher, request: Request) -> bool:
     schema = _schema(request)
     if not (schema.enforced or schema.referenced_by):
         return False
-    return any(each and each.locked_by for each in map(session.catalog().get, related_names(schema)))
+    tables = [session.catalog().get(schema.name), *_relatives(session, schema)]
+    return any(each.locked_by for each in tables if each is not None)
 
 
 def _is_fenced(writes: Sequence[Request]) -> bool:

@@ -118,7 +118,8 @@ class Lookup:
     def check(self, expected: Found, seed: int, *, is_routed: bool = True) -> RecordedRead:
         """Return what a commit must validate: that these values still have exactly these rows."""
         request = self.read(expected, seed, is_check=True, is_routed=is_routed)
-        digest = sum(hash_each(seed, [*chain.from_iterable(expected.values())]))
+        rows = [*chain.from_iterable(expected.values())]
+        digest = sum(hash_each(seed, rows)) if rows else 0
         return RecordedRead(request, request, (), (), digest=digest)
 
     def grouped(self, rows: Iterable[Values]) -> Found:

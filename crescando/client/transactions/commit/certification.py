@@ -37,7 +37,7 @@ from crescando.errors import (
     ReadFailedError,
     TransactionTooLargeError,
 )
-from crescando.expressions.binder.sizes import bytes_of_all
+from crescando.expressions.binder.sizes import bytes_of_parameters
 from crescando.locking.messages import TableState
 from crescando.roles.protocol.commits import (
     CONFLICT_MESSAGE,
@@ -310,10 +310,10 @@ def commit_request(
     reads: Sequence[RecordedRead], writes: Sequence[Request], locks: Sequence[HeldLock], bytes_max: int
 ) -> Request:
     """Return the commit that applies some writes if the reads and the locks are still valid."""
-    steps = [*(read.check for read in reads), *writes]
+    steps = [*[read.check for read in reads], *writes]
     check_size(steps, bytes_max)
     ranges = tuple([each.ranges for each in steps])
-    expected = sum(read.digest or 0 for read in reads) & WORD
+    expected = sum([read.digest or 0 for read in reads]) & WORD
     return Request(
         writes[0].shape,
         (),
@@ -337,8 +337,7 @@ def position_of(commit: Pending) -> Position:
 
 def check_size(steps: Sequence[Request], bytes_max: int) -> None:
     """Raise `TransactionTooLargeError` unless these checks and writes fit into one message."""
-    n_bytes = sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in steps)
-    n_bytes += STEP_BYTES * len(steps)
+    n_bytes = bytes_of_parameters([each.parameters for each in steps]) + STEP_BYTES * len(steps)
     if len(steps) > FEW:
         shapes = {id(each.shape): each.shape for each in steps}
         n_bytes += sum(len(each.encode()) for each in shapes.values())

@@ -28,7 +28,6 @@ from crescando.client.transactions.commit.effects import Effects
 from crescando.client.transactions.interrupts import run_uninterrupted
 from crescando.common.clock import time
 from crescando.common.threads import new_mutex
-from crescando.compute.expressions.row_hash import hash_row
 from crescando.errors import (
     ClosedError,
     ConflictError,
@@ -45,6 +44,10 @@ SHARED_MAX = 256
 
 DELAY_S, BUSY_S = 0.02, 0.002
 """A commit waits up to `DELAY_S` for others, as long as one has run a statement within `BUSY_S`."""
+
+ALONE_S = 1.0
+"""How long `Rounds.is_alone` remembers other sessions. Those of one round are answered together, so for a
+moment none of them is active."""
 
 
 def _read() -> Pending:
@@ -73,13 +76,13 @@ class Rounds:
     def __init__(self, session: Dispatcher) -> None:
         self._session, self._backend = session, session.backend
         self.read_now = session.backend.read_now
-        self._seed = int.from_bytes(session.nonce()[:8], "little", signed=True)
+        self._seed = int.from_bytes(session.nonce()[:7], "little")
         self._is_routed = not session.has_replica
         self._mutex = new_mutex()
         self._batches: dict[Lookup, _Batch] = {}
         self._commits: list[Effects] = []
         self._n_in_flight = 0
-        self._is_collecting = False
+        self._is_collecting, self._shared_until_s = False, 0.0
         self.locks, self.trails = LockTable.of(session), Trails()
         self._alone: tuple[Effects, Pending] | None = None
         """The commit in flight, if it has one member."""
@@ -90,6 +93,15 @@ class Rounds:
         root = session.root
         rounds: Rounds = root.shared.get(Rounds) or root.shared.setdefault(Rounds, Rounds(root.unordered))
         return rounds
+
+    def is_alone(self) -> bool:
+        """Return whether the client has the only replica, and no session has recently had work to share."""
+        if self._is_routed:
+            return False
+        now_s = time.monotonic()
+        if self.locks.writers or self._backend.in_flight:
+            self._shared_until_s = now_s + ALONE_S
+        return now_s >= self._shared_until_s
 
     def look_up(
         self, lookup: Lookup, values: Sequence[Values], after: int | None
@@ -156,15 +168,15 @@ class Rounds:
             self._backend.cancel((alone[1],))
 
     def _next_seed(self) -> int:
-        self._seed = seed = hash_row(self._seed)
-        return seed
+        self._seed += 1  # The hash mixes its seed first, so consecutive ones are independent.
+        return self._seed
 
     def _send_soon(self) -> None:
         """In the store's own loop, let the other tasks that are ready join the round."""
         loop = _get_running_loop()
         if self._n_in_flight:  # The end of that round sends the next.
             return
-        if loop is None or loop is not self._backend.event_loop:
+        if loop is None or loop is not self._backend.event_loop or self.is_alone():
             run_uninterrupted(self._session, self._send)
         elif not self._is_collecting:
             self._is_collecting = True
