@@ -31,7 +31,7 @@ from crescando.consensus.plugin import refusal
 from crescando.engine.atomic_writes import can_speculate
 from crescando.engine.base import Engine
 from crescando.engine.parallel import Workers
-from crescando.errors import CrescandoError, DiskError
+from crescando.errors import ClosedError, CrescandoError, DiskError
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import CycleResult, CycleWork
@@ -306,7 +306,20 @@ class Processes:
             stopped=stopped,
         )
         hosted = self._hosted[core.me] = HostedProcess(core, pump, engine)
+        if on_untidy := getattr(type(engine), "on_untidy", None):
+            on_untidy(engine, partial(self._request_upkeep, hosted))
         pump.start()
+
+    def _request_upkeep(self, hosted: HostedProcess) -> None:
+        """Pass on the request of a read, in any thread, that its engine should be tidied."""
+
+        def request() -> None:
+            if hosted.pump is not None and isinstance(hosted.core, Storage):
+                hosted.core.request_upkeep(self._loop.scheduler.now_s())
+                hosted.pump.schedule_turn()
+
+        with suppress(ClosedError):
+            self._loop.call_threadsafe(request)
 
     def _share_memory(self, memory: MemoryGauge, engine: Engine | None, n_local: int) -> None:
         """Set the default limit of a storage process if it has none, and pass the pool to its engine."""

@@ -43,9 +43,6 @@ CYCLES_MAX = 3
 CROWD_S = 1.0
 """How long a crowd is remembered. Its clients are answered together, so for a moment none is waiting."""
 
-SKIPPED_SEARCHES, _SHAPES_MAX = 16, 1_024
-"""A search by key that finds too many rows is wasted, so the next reads of its shape skip it."""
-
 
 class SoleReplica:
     """Any thread may call `read`, `scan`, `watch` and `approximate_rows`; the rest belongs to the loop."""
@@ -67,7 +64,6 @@ class SoleReplica:
         self._sole_engine: ScanEngine | None = None
         """Like `_engine`, but also during a cycle."""
         self._position = 0
-        self._n_skipped: dict[int, int] = {}
         self._crowded_until_s = 0.0
         self._joining: set[int] = set()
         """The ids of the shapes whose latest program showed that they gain by joining a crowd."""
@@ -128,7 +124,7 @@ class SoleReplica:
         scan.position = Position(self._position + 1)
         shape, parameters = scan.reads[0]
         is_plain = type(shape) is not JoinShape and not scan.reads[1:]
-        if is_plain and (rows := self._search(engine, shape, parameters)) is not None:
+        if is_plain and (rows := engine.read_keys(shape, parameters)) is not None:
             scan.is_lookup = True
             self._totals.n_lookups += 1
             self._totals.lookup_s += perf_counter() - scan.began_s
@@ -143,19 +139,6 @@ class SoleReplica:
                 self._joining.add(id(shape))
         else:
             scan.fulfil(None)
-
-    def _search(
-        self, engine: ScanEngine, shape: Shape, parameters: tuple[Any, ...]
-    ) -> list[tuple[Any, ...]] | None:
-        """Return `ScanEngine.read_keys`, unless that has recently failed for the shape."""
-        if n_skipped := self._n_skipped.get(id(shape)):
-            self._n_skipped[id(shape)] = n_skipped - 1
-            return None
-        if (rows := engine.read_keys(shape, parameters)) is None:
-            if len(self._n_skipped) >= _SHAPES_MAX:
-                self._n_skipped = {}
-            self._n_skipped[id(shape)] = SKIPPED_SEARCHES
-        return rows
 
     @property
     def has_waiting_scans(self) -> bool:

@@ -4,8 +4,9 @@ A function marked ``@kernel`` in module ``x`` is the NumPy version and the speci
 version has the same name in module ``x_compiled``. Callers write ``selected(find_few)(keys, constants)``;
 a direct call always runs the NumPy version.
 
-Seven compiled modules have no such namesakes: `data_rows`, `decimals`, `documents`, `logarithms`, `rows`,
-`sorting` and `sums`. Callers obtain them from `compiled`, or else use general code outside this package.
+Eight compiled modules have no such namesakes: `data_rows`, `decimals`, `documents`, `logarithms`, `lookups`,
+`rows`, `sorting` and `sums`. Callers obtain them from `compiled`, or else use general code outside this
+package.
 
 Invariants:
 

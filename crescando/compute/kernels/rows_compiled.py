@@ -6,8 +6,9 @@ A request is a MessagePack array. For a table it starts with these items:
 2. The segments, as (descriptor, row count, whether existing rows are guarded against writes) each.
 3. The descriptors of the dictionaries.
 
-`_parse` turns a request into *tokens* of two words: a value and a tag. The tag of a string is its length, and
-its value is its address. The kernels keep the GIL: they are brief, and no thread can free an array meanwhile.
+`parse_tokens` turns a request into *tokens* of two words: a value and a tag. The tag of a string is its
+length, and its value is its address. The kernels keep the GIL: they are brief, and no thread can free an
+array meanwhile.
 """
 
 from collections.abc import Callable
@@ -17,13 +18,11 @@ import numpy as np
 from numba import njit, types
 
 from crescando.compute.kernels.addresses import (
-    VECTOR,
     add,
     address_of,
     bits_float,
     copy_bytes,
     count_bits,
-    equal_bytes,
     field,
     float_bits,
     load_i8,
@@ -33,7 +32,6 @@ from crescando.compute.kernels.addresses import (
     load_u8,
     load_u16,
     load_u32,
-    lowest_bit,
     multiply,
     narrow_float,
     shift_right,
@@ -81,7 +79,6 @@ from crescando.compute.kernels.rows import (
     RUNS,
     SCALE,
     SEQUENTIAL,
-    SIGNED,
     SLOT_MASK,
     SLOTS,
     SPARE_BITS,
@@ -111,20 +108,14 @@ _NAN = int(np.array(np.nan).view(np.int64))
 _NULL, _ARRAY = -4, -5
 """Further tags, in addition to `INTEGER` and `FLOAT`."""
 
-_TOKEN, _COLUMN, _SEGMENT = 16, 3 * 16, 4 * 16
+TOKEN, COLUMN_BYTES, SEGMENT_BYTES = 16, 3 * 16, 4 * 16
 """The bytes of one token, and of the tokens of a request's column and segment."""
-
-_FEW_VALUES = 6
-"""A column is compared with each of up to this many values; more are tested in a bitmap."""
-
-_CANDIDATES_MAX = 1 << 12
-"""A search gives up if this many rows of one segment may match."""
 
 _MESSAGE = types.Bytes(types.uint8, 1, "C", readonly=True)
 _OPTIONS = {**OPTIONS, "nogil": False}
 
 
-def _helper(function: Any) -> Any:
+def helper(function: Any) -> Any:
     """Declare a function of int64 arguments, which is compiled once and only if a kernel is not cached."""
     options: dict[str, Any] = {**_OPTIONS, "no_cpython_wrapper": True, "no_rewrites": True, "_nrt": False}
     dispatcher: Any = njit(**options)(function)
@@ -134,11 +125,11 @@ def _helper(function: Any) -> Any:
     return dispatcher
 
 
-def _kernel(result: Any) -> Callable[[Callable[..., Any]], Any]:
+def request_kernel(result: Any) -> Callable[[Callable[..., Any]], Any]:
     return njit([result(_MESSAGE)], cache=True, **_OPTIONS)
 
 
-@_helper
+@helper
 def _word(at: int, n_bytes: int) -> Any:
     """Load up to eight bytes as a little-endian word."""
     if n_bytes >= 8:
@@ -150,8 +141,8 @@ def _word(at: int, n_bytes: int) -> Any:
     return word
 
 
-@_helper
-def _parse(at: int, n_bytes: int, to: int) -> Any:
+@helper
+def parse_tokens(at: int, n_bytes: int, to: int) -> Any:
     """Write the tokens of a request, at most one per byte."""
     end = at + n_bytes
     while at < end:
@@ -187,24 +178,24 @@ def _parse(at: int, n_bytes: int, to: int) -> Any:
             at += tag
         store_64(to, value)
         store_64(to + 8, tag)
-        to += _TOKEN
+        to += TOKEN
     return to
 
 
-@_helper
+@helper
 def _are_rows(rows: int, width: int, end: int) -> Any:
     """Return whether the tokens from `rows` to `end` are an array of arrays of `width` values."""
-    step = _TOKEN * (width + 1)
-    if rows + _TOKEN + load_i64(rows) * step != end:
+    step = TOKEN * (width + 1)
+    if rows + TOKEN + load_i64(rows) * step != end:
         return False
-    at = rows + _TOKEN
+    at = rows + TOKEN
     while at < end and load_i64(at) == width and field(at, 1) == _ARRAY:
         at += step
     return at == end
 
 
-@_helper
-def _are_described(columns: int, segments: int, dictionaries: int) -> Any:
+@helper
+def are_described(columns: int, segments: int, dictionaries: int) -> Any:
     """Return whether every descriptor exists, and has the columns and rows that the request names."""
     for i in range(load_i64(segments)):
         segment, n_rows = field(segments, 8 * i + 4), field(segments, 8 * i + 6)
@@ -219,30 +210,30 @@ def _are_described(columns: int, segments: int, dictionaries: int) -> Any:
     return n == 0
 
 
-@_helper
-def _column(segment: int, columns: int, j: int) -> Any:
+@helper
+def column_of(segment: int, columns: int, j: int) -> Any:
     return segment + 8 * (COLUMNS + COLUMN_WORDS * field(columns, 6 * j + 4))
 
 
-@_helper
-def _is_null(column: int, row: int) -> Any:
+@helper
+def row_is_null(column: int, row: int) -> Any:
     bits = field(column, VALID)
     return bits != 0 and not load_u8(bits + (row >> 3)) >> (row & 7) & 1
 
 
-@_helper
-def _is_dead(segment: int, row: int) -> Any:
+@helper
+def row_is_dead(segment: int, row: int) -> Any:
     return field(segment, ALIVE) != 0 and load_u8(field(segment, ALIVE) + row) == 0
 
 
-@_helper
-def _sequential(column: int, row: int) -> Any:
+@helper
+def sequential_code(column: int, row: int) -> Any:
     """Decode a sequential code, ignoring exceptions."""
     bits = field(field(column, DATA), row >> 6) << 63 - (row & 63)
     return load_i32(field(column, BASES) + 4 * (row >> 6)) + count_bits(bits)
 
 
-@_helper
+@helper
 def _exception(column: int, row: int) -> Any:
     """Return the index of a row among the exceptions, or the complement of the index that it would get."""
     low, high = 0, field(field(column, STATE), 1)
@@ -255,7 +246,7 @@ def _exception(column: int, row: int) -> Any:
     return ~low
 
 
-@_helper
+@helper
 def _put_exception(column: int, row: int, code: int) -> Any:
     """Give an existing row another sequential code; return False if there is no room."""
     at, n = _exception(column, row), field(field(column, STATE), 1)
@@ -272,13 +263,13 @@ def _put_exception(column: int, row: int, code: int) -> Any:
     return True
 
 
-@_helper
-def _value(column: int, row: int) -> Any:
+@helper
+def value_at(column: int, row: int) -> Any:
     """Return an integer, a dictionary code or the bits of a float64."""
     encoding, width = field(column, ENCODING), field(column, WIDTH)
     if encoding == SEQUENTIAL:
         at = _exception(column, row)
-        return _sequential(column, row) if at < 0 else load_i32(field(column, EXCEPTION_CODES) + 4 * at)
+        return sequential_code(column, row) if at < 0 else load_i32(field(column, EXCEPTION_CODES) + 4 * at)
     at = field(column, DATA) + width * row
     if width == 1:
         number = load_u8(at) if encoding == UNSIGNED else load_i8(at)
@@ -296,9 +287,9 @@ def _value(column: int, row: int) -> Any:
     return add(field(column, BASE), multiply(field(column, SCALE), number)) << spare >> spare
 
 
-@_helper
+@helper
 def _put(column: int, row: int, value: int, is_null: int) -> Any:
-    """Store the inverse of `_value` in a column of fixed width; return whether it fits."""
+    """Store the inverse of `value_at` in a column of fixed width; return whether it fits."""
     encoding, width, scale = field(column, ENCODING), field(column, WIDTH), field(column, SCALE)
     if is_null:
         number: Any = 0
@@ -325,24 +316,24 @@ def _put(column: int, row: int, value: int, is_null: int) -> Any:
     return True
 
 
-@_helper
+@helper
 def _append_sequential(column: int, row: int, code: int, last: int) -> Any:
     """Append a code (-1 for NULL) after the highest one, `last`; return False if it is an exception."""
     at, is_new = field(column, DATA) + 8 * (row >> 6), np.int64(code > last)
     if not row & 63:
         store_32(field(column, BASES) + 4 * (row >> 6), code - 1 if is_new else last)
     store_64(at, load_i64(at) & ~(-1 << (row & 63)) | is_new << (row & 63))
-    return code < 0 or _sequential(column, row) == code
+    return code < 0 or sequential_code(column, row) == code
 
 
-@_helper
+@helper
 def _mix(word: int) -> Any:
     word = multiply(word ^ shift_right(word, 30), _MIX_1)
     word = multiply(word ^ shift_right(word, 27), _MIX_2)
     return word ^ shift_right(word, 31)
 
 
-@_helper
+@helper
 def _start(dictionary: int, code: int) -> Any:
     """Return the heap offset of a string; see `kernels.string_offsets`."""
     offsets, width = field(dictionary, OFFSETS), field(dictionary, OFFSET_WIDTH)
@@ -355,7 +346,7 @@ def _start(dictionary: int, code: int) -> Any:
     return start
 
 
-@_helper
+@helper
 def _is_string(dictionary: int, code: int, at: int, length: int) -> Any:
     """Return whether a code stands for the given bytes."""
     if not 0 <= code < field(dictionary, N_STRINGS):
@@ -369,8 +360,8 @@ def _is_string(dictionary: int, code: int, at: int, length: int) -> Any:
     return length <= 0
 
 
-@_helper
-def _code(dictionary: int, at: int, length: int, may_add: int) -> Any:
+@helper
+def code_of(dictionary: int, at: int, length: int, may_add: int) -> Any:
     """Return the code of a string, or -1 if it is absent and cannot be added; see `kernels.strings`."""
     state = multiply(length, _GOLDEN)
     for done in range(0, length, 8):
@@ -406,64 +397,62 @@ def _code(dictionary: int, at: int, length: int, may_add: int) -> Any:
     return code
 
 
-@_helper
+@helper
 def _hash_key(segment: int, columns: int, n_columns: int, row: int) -> Any:
     """Return `locator.hash_key` of a row; without a segment, that of the tokens of the key at `row`."""
     state = 0
     for j in range(n_columns):
-        word = _value(_column(segment, columns, j), row) if segment else field(row, 2 * j + 2)
+        word = value_at(column_of(segment, columns, j), row) if segment else field(row, 2 * j + 2)
         state = multiply(state ^ word, _GOLDEN)
         state ^= shift_right(state, 32)
     return shift_right(multiply(state, _GOLDEN), 40)
 
 
-@_helper
+@helper
 def _has_key(segment: int, columns: int, n_columns: int, row: int, key: int) -> Any:
     for j in range(n_columns):
-        column = _column(segment, columns, j)
-        if _value(column, row) != field(key, 2 * j + 2) or _is_null(column, row):
+        column = column_of(segment, columns, j)
+        if value_at(column, row) != field(key, 2 * j + 2) or row_is_null(column, row):
             return False
-    return not _is_dead(segment, row)
+    return not row_is_dead(segment, row)
 
 
-@_helper
+@helper
 def _resolve(keys: int, n_columns: int, columns: int, dictionaries: int) -> Any:
     """Replace strings by codes, and each key's own value by its hash or, if no row can have it, by -1.
 
-    Return the number of possible keys, or `STALE`.
+    Return 0 or `STALE`.
     """
-    n_possible = 0
     for i in range(load_i64(keys)):
-        key, is_possible = keys + _TOKEN * (1 + i * (n_columns + 1)), True
+        key, is_possible = keys + TOKEN * (1 + i * (n_columns + 1)), True
         for j in range(n_columns):
-            at, form = key + _TOKEN * (j + 1), field(columns, 6 * j + 6)
+            at, form = key + TOKEN * (j + 1), field(columns, 6 * j + 6)
             if field(at, 1) >= 0 and form >= 0:
                 dictionary = field(dictionaries, 2 * form + 2)
                 if not field(dictionary, TABLE):
                     return STALE
-                is_possible &= store_64(at, _code(dictionary, load_i64(at), field(at, 1), 0)) >= 0
+                is_possible &= store_64(at, code_of(dictionary, load_i64(at), field(at, 1), 0)) >= 0
             else:
                 is_possible &= field(at, 1) == INTEGER
         store_64(key, _hash_key(0, columns, n_columns, key) if is_possible else -1)
-        n_possible += is_possible
-    return n_possible
+    return 0
 
 
-@_helper
+@helper
 def _index_tail(segment: int, n_rows: int, columns: int, n_columns: int) -> Any:
     """Add new rows to the tail's hash table, whose first entry counts the rows; see `Locator.describe`."""
     slots, mask, n_built = field(segment, SLOTS), field(segment, SLOT_MASK), field(segment, N_BUILT)
     for row in range(n_built + load_i32(slots), n_rows):
         slot = _hash_key(segment, columns, n_columns, row) & mask
-        while load_i32(slots + 4 + 4 * slot) and not _is_dead(segment, load_i32(slots + 4 + 4 * slot) - 1):
+        while load_i32(slots + 4 + 4 * slot) and not row_is_dead(segment, load_i32(slots + 4 + 4 * slot) - 1):
             slot = slot + 1 & mask
-        if not _is_dead(segment, row):
+        if not row_is_dead(segment, row):
             store_32(slots + 4 + 4 * slot, row + 1)
         store_32(slots, row + 1 - n_built)
     return 0
 
 
-@_helper
+@helper
 def _locate(segment: int, columns: int, n_columns: int, key: int) -> Any:
     """Return the live row with a primary key, or -1."""
     hashed, slots, mask = load_i64(key), field(segment, SLOTS), field(segment, SLOT_MASK)
@@ -484,7 +473,7 @@ def _locate(segment: int, columns: int, n_columns: int, key: int) -> Any:
     return -1
 
 
-@_helper
+@helper
 def _locate_keys(segments: int, columns: int, n_columns: int, keys: int, places: int) -> Any:
     """Write the place of each primary key, or -1. Return their number, or `STALE`."""
     for i in range(load_i64(segments)):
@@ -493,7 +482,7 @@ def _locate_keys(segments: int, columns: int, n_columns: int, keys: int, places:
             return STALE
         _index_tail(segment, n_rows, columns, n_columns)
     for k in range(load_i64(keys)):
-        key, i, row = keys + _TOKEN * (1 + k * (n_columns + 1)), load_i64(segments), -1
+        key, i, row = keys + TOKEN * (1 + k * (n_columns + 1)), load_i64(segments), -1
         while i and row < 0 and load_i64(key) >= 0:
             i -= 1
             row = _locate(field(segments, 8 * i + 4), columns, n_columns, key)
@@ -501,133 +490,18 @@ def _locate_keys(segments: int, columns: int, n_columns: int, keys: int, places:
     return load_i64(keys)
 
 
-@_helper
-def _scan(data: int, width: int, n_rows: int, numbers: int, n_numbers: int, bitmap: int, to: int) -> Any:
-    """Write the rows whose two low bytes may be those of one of `numbers`; return their count."""
-    second, mask = min(width - 1, 1), 0xFFFF if width > 1 else 0xFF
-    done, n = 0, 0
-    while n_numbers <= _FEW_VALUES and done + VECTOR < width * n_rows and n < _CANDIDATES_MAX:
-        # Four vectors at a time skip the parts in which a single number does not occur.
-        while n_numbers == 1 and done + 5 * VECTOR < width * n_rows:
-            hits, at, number = 0, data + done, load_i64(numbers)
-            for k in range(0, 4 * VECTOR, VECTOR):
-                hits |= equal_bytes(at + k, number) & equal_bytes(at + k + second, number >> 8 * second)
-            if hits:
-                break
-            done += 4 * VECTOR
-        hits = 0
-        for k in range(n_numbers):
-            number = field(numbers, k)
-            hits |= equal_bytes(data + done, number) & equal_bytes(data + done + second, number >> 8 * second)
-        while hits:
-            at = done + lowest_bit(hits)
-            hits &= subtract(hits, 1)
-            if at % width == 0 and n < _CANDIDATES_MAX:
-                store_32(to + 4 * n, at // width)
-                n += 1
-        done += VECTOR
-    for k in range(n_numbers):
-        store_8(bitmap + (field(numbers, k) & mask), 1)
-    for row in range((done + width - 1) // width, n_rows):
-        low = load_u16(data + width * row) if second else load_u8(data + row)
-        if load_u8(bitmap + low):
-            if n == _CANDIDATES_MAX:
-                break
-            store_32(to + 4 * n, row)
-            n += 1
-    for k in range(n_numbers):
-        store_8(bitmap + (field(numbers, k) & mask), 0)
-    return n
-
-
-@_helper
-def _candidates(column: int, n_rows: int, numbers: int, n_numbers: int, bitmap: int, to: int) -> Any:
-    """Write a superset of the rows that have one of some stored numbers; return their count."""
-    if field(column, ENCODING) != SEQUENTIAL:
-        return _scan(field(column, DATA), field(column, WIDTH), n_rows, numbers, n_numbers, bitmap, to)
-    n = _scan(
-        field(column, EXCEPTION_CODES), 4, field(field(column, STATE), 1), numbers, n_numbers, bitmap, to
-    )
-    for i in range(n):
-        store_32(to + 4 * i, load_i32(field(column, EXCEPTION_ROWS) + 4 * load_i32(to + 4 * i)))
-    for k in range(n_numbers):
-        code, low, high = field(numbers, k), 0, n_rows
-        while low < high:
-            middle = low + high >> 1
-            low, high = (middle + 1, high) if _sequential(column, middle) < code else (low, middle)
-        while low < n_rows and n < _CANDIDATES_MAX and _sequential(column, low) == code:
-            store_32(to + 4 * n, low)
-            low, n = low + 1, n + 1
-    return n
-
-
-@_helper
-def _search_keys(segments: int, columns: int, limits: int, keys: int, places: int, zeros: int) -> Any:
-    """Write the ascending places of the rows that have one of the keys. Return their number or `TOO_MUCH`."""
-    n_columns, rows_max, work = field(limits, 2), field(limits, 6), field(limits, 8)
-    n_keys, step = load_i64(keys), _TOKEN * (n_columns + 1)
-    candidates, numbers = places + 8 * rows_max, places + 8 * rows_max + 4 * _CANDIDATES_MAX
-    table, size, n_found = zeros + (1 << 16), 2 * n_keys + 1, 0
-    for key in range(keys + _TOKEN, keys + step * n_keys, step):
-        if load_i64(key) >= 0:
-            slot = load_i64(key) % size
-            while field(table, slot):
-                slot = (slot + 1) % size
-            store_64(table + 8 * slot, key)
-    for i in range(load_i64(segments)):
-        segment, n_rows = field(segments, 8 * i + 4), field(segments, 8 * i + 6)
-        # The widest column should be the most selective. Sequential codes have an address for a width.
-        lead = 0
-        for j in range(n_columns):
-            if field(_column(segment, columns, j), WIDTH) >= field(_column(segment, columns, lead), WIDTH):
-                lead = j
-        column, n_numbers = _column(segment, columns, lead), 0
-        is_sequential = field(column, ENCODING) == SEQUENTIAL
-        for key in range(keys + _TOKEN, keys + step * n_keys, step):
-            if load_i64(key) >= 0:
-                number = field(key, 2 * lead + 2)
-                if field(column, ENCODING) == SIGNED:
-                    number = subtract(number, field(column, BASE)) // field(column, SCALE)
-                store_64(numbers + 8 * n_numbers, number)
-                n_numbers += 1
-        n_scanned, width = (
-            (field(field(column, STATE), 1), 4) if is_sequential else (n_rows, field(column, WIDTH))
-        )
-        work -= n_scanned * (48 if n_numbers > _FEW_VALUES else 2 * width * n_numbers) >> 5
-        work -= 64 * n_numbers
-        if work < 0:
-            return TOO_MUCH
-        n = _candidates(column, n_rows, numbers, n_numbers, zeros, candidates)
-        work -= 16 * n
-        if n == _CANDIDATES_MAX:
-            return TOO_MUCH
-        for c in range(n):
-            row = load_i32(candidates + 4 * c)
-            slot, place, at = _hash_key(segment, columns, n_columns, row) % size, i << ROW_BITS | row, n_found
-            while field(table, slot) and not _has_key(segment, columns, n_columns, row, field(table, slot)):
-                slot = (slot + 1) % size
-            key = field(table, slot)
-            while key and at and field(places, at - 1) > place:
-                at -= 1
-            if key and not (at and field(places, at - 1) == place):
-                if n_found == rows_max:
-                    return TOO_MUCH
-                copy_bytes(places + 8 * at + 8, places + 8 * at, 8 * (n_found - at))
-                store_64(places + 8 * at, place)
-                n_found += 1
-    return n_found
-
-
-@_helper
-def _emit(to: int, head: int, value: int, width: int) -> Any:
+@helper
+def emit(to: int, head: int, value: int, width: int) -> Any:
     """Write a type byte and a big-endian number, with up to eight spare bytes; return the next address."""
     store_8(to, head)
     store_64(to + 1, swap_bytes(value << (64 - 8 * width & 63)))
     return to + 1 + width
 
 
-@_helper
-def _pack(segments: int, columns: int, first: int, dictionaries: int, places: int, n: int, to: int) -> Any:
+@helper
+def pack_rows(
+    segments: int, columns: int, first: int, dictionaries: int, places: int, n: int, to: int
+) -> Any:
     """Write the rows at `places` from column `first` on, and return the next address.
 
     If `to` is 0, return the bytes of their strings instead.
@@ -639,12 +513,12 @@ def _pack(segments: int, columns: int, first: int, dictionaries: int, places: in
             continue
         segment, row = field(segments, 8 * (place >> ROW_BITS) + 4), place & _ROW_MASK
         if to:
-            to = _emit(to, 0xDD, n_columns - first, 4)
+            to = emit(to, 0xDD, n_columns - first, 4)
         for j in range(first, n_columns):
-            column, form = _column(segment, columns, j), field(columns, 6 * j + 6)
+            column, form = column_of(segment, columns, j), field(columns, 6 * j + 6)
             head, width, start, length = 0xCB if form == FLOAT else 0xD3, 8, 0, 0
-            value = _value(column, row) if to or form >= 0 else 0
-            if _is_null(column, row):
+            value = value_at(column, row) if to or form >= 0 else 0
+            if row_is_null(column, row):
                 head, width = 0xC0, 0
             elif form == BOOLEAN:
                 head, width = 0xC2 + (value != 0), 0
@@ -658,83 +532,76 @@ def _pack(segments: int, columns: int, first: int, dictionaries: int, places: in
                 start += field(dictionary, HEAP)
             n_bytes += length
             if to:
-                to = _emit(to, head, value, width)
+                to = emit(to, head, value, width)
                 to += copy_bytes(to, start, length)
     return to if to else n_bytes
 
 
-@_kernel(types.uint8[::1])
+@request_kernel(types.uint8[::1])
 def read_rows(request: bytes) -> U8:
-    """Find and read rows; see `RowReader.read`.
+    """Find rows by their primary keys, and read them; see `RowReader.read`.
 
-    The request continues with the limits (key columns, whether they are the primary key, rows, nanoseconds of
-    scanning, string bytes) and the keys. The key's columns come first. The reply is (status, places, rows).
+    The request continues with the number of key columns and the most string bytes, and then the keys. The
+    key's columns come first. The reply is (status, places, rows).
     """
     tokens = np.empty(2 * len(request), np.int64)
-    columns = address_of(tokens) + _TOKEN
-    end = _parse(address_of(request), len(request), columns - _TOKEN)
-    segments = columns + _TOKEN + _COLUMN * load_i64(columns)
-    dictionaries = segments + _TOKEN + _SEGMENT * load_i64(segments)
-    limits = dictionaries + _TOKEN * (1 + load_i64(dictionaries))
-    keys, n_columns, is_primary = limits + 6 * _TOKEN, field(limits, 2), field(limits, 4)
-    n_keys = load_i64(keys)
+    columns = address_of(tokens) + TOKEN
+    end = parse_tokens(address_of(request), len(request), columns - TOKEN)
+    segments = columns + TOKEN + COLUMN_BYTES * load_i64(columns)
+    dictionaries = segments + TOKEN + SEGMENT_BYTES * load_i64(segments)
+    limits = dictionaries + TOKEN * (1 + load_i64(dictionaries))
+    keys, n_columns = limits + 3 * TOKEN, field(limits, 2)
     if not _are_rows(keys, n_columns, end):
         n = TOO_MUCH
-    elif _are_described(columns, segments, dictionaries):
+    elif are_described(columns, segments, dictionaries):
         n = _resolve(keys, n_columns, columns, dictionaries)
     else:
         n = STALE
-    n_words = n_keys + (0 if is_primary or n <= 0 else field(limits, 6) + _CANDIDATES_MAX // 2)
-    n_zeros = 0 if is_primary or n <= 0 else (1 << 13) + 2 * n_keys + 1
-    work = np.empty(n_words + n_zeros + 1, np.int64)
+    work = np.empty(load_i64(keys) + 1, np.int64)
     places = address_of(work)
-    for i in range(n_zeros):
-        work[n_words + i] = 0
-    if is_primary and n >= 0:
+    if n >= 0:
         n = _locate_keys(segments, columns, n_columns, keys, places)
-    elif n > 0:
-        n = _search_keys(segments, columns, limits, keys, places, places + 8 * n_words)
-    status = _pack(segments, columns, n_columns, dictionaries, places, n, 0) if n > 0 else n
-    if status > field(limits, 10):
+    status = pack_rows(segments, columns, n_columns, dictionaries, places, n, 0) if n > 0 else n
+    if status > field(limits, 4):
         status = TOO_MUCH
     if status < 0:
         n = 0
     reply = np.empty(32 + max(status, 0) + n * (14 + 9 * load_i64(columns)), np.uint8)
-    to = _emit(_emit(_emit(address_of(reply), 0x93, 0, 0), 0xD3, min(status, 0), 8), 0xDD, n, 4)
+    to = emit(emit(emit(address_of(reply), 0x93, 0, 0), 0xD3, min(status, 0), 8), 0xDD, n, 4)
     n_rows = 0
     for i in range(n):
-        to = _emit(to, 0xD3, work[i], 8)
+        to = emit(to, 0xD3, work[i], 8)
         n_rows += work[i] >= 0
-    to = _pack(segments, columns, n_columns, dictionaries, places, n, _emit(to, 0xDD, n_rows, 4))
+    to = pack_rows(segments, columns, n_columns, dictionaries, places, n, emit(to, 0xDD, n_rows, 4))
     tokens[0] = work[0] = 0  # Keeps both arrays alive until here.
     return reply[: to - address_of(reply)]
 
 
-@_helper
+@helper
 def _write_column(segments: int, columns: int, j: int, dictionary: int, places: int, failed: int) -> Any:
     """Write column `j` of all rows, and mark the segments in which a value is left to the caller."""
-    n, form, step = load_i64(places), field(columns, 6 * j + 6), _TOKEN * (load_i64(columns) + 1)
+    n, form, step = load_i64(places), field(columns, 6 * j + 6), TOKEN * (load_i64(columns) + 1)
     may_add, last, last_at = 1, 0, 0
     for k in range(n):
         index, row = field(places, 2 * k + 2) >> ROW_BITS, field(places, 2 * k + 2) & _ROW_MASK
-        column = _column(field(segments, 8 * index + 4), columns, j)
-        token = places + _TOKEN * (n + 3 + j) + step * k
+        column = column_of(field(segments, 8 * index + 4), columns, j)
+        token = places + TOKEN * (n + 3 + j) + step * k
         value, tag, is_new = load_i64(token), field(token, 1), row >= field(segments, 8 * index + 6)
-        is_null, bits, old = tag == _NULL, field(column, VALID), 0 if is_new else _value(column, row)
+        is_null, bits, old = tag == _NULL, field(column, VALID), 0 if is_new else value_at(column, row)
         if is_null:
             is_done = bits != 0
         else:
             is_done = tag >= 0 if dictionary else tag == (FLOAT if form == FLOAT else INTEGER)
         if is_done and not is_new:
-            if is_null or _is_null(column, row):
-                if is_null and _is_null(column, row):
+            if is_null or row_is_null(column, row):
+                if is_null and row_is_null(column, row):
                     continue
             elif _is_string(dictionary, old, value, tag) if dictionary else old == value:
                 continue
             is_done = not field(segments, 8 * index + 8)
         if is_done and dictionary and not is_null:
             # After one string without room none is added, so that codes stay in the order of the rows.
-            value = _code(dictionary, value, tag, may_add) if field(dictionary, TABLE) else -1
+            value = code_of(dictionary, value, tag, may_add) if field(dictionary, TABLE) else -1
             is_done = value >= 0
             may_add &= is_done
         if is_done and field(column, ENCODING) != SEQUENTIAL:
@@ -757,7 +624,7 @@ def _write_column(segments: int, columns: int, j: int, dictionary: int, places: 
     return 0
 
 
-@_kernel(types.int64[::1])
+@request_kernel(types.int64[::1])
 def write_rows(request: bytes) -> I64:
     """Write the values that fit in place; see `RowWriter`.
 
@@ -766,14 +633,14 @@ def write_rows(request: bytes) -> I64:
     left to the caller.
     """
     tokens = np.empty(2 * len(request), np.int64)
-    columns = address_of(tokens) + _TOKEN
-    end = _parse(address_of(request), len(request), columns - _TOKEN)
-    segments = columns + _TOKEN + _COLUMN * load_i64(columns)
-    dictionaries = segments + _TOKEN + _SEGMENT * load_i64(segments)
-    places = dictionaries + _TOKEN * (1 + load_i64(dictionaries))
+    columns = address_of(tokens) + TOKEN
+    end = parse_tokens(address_of(request), len(request), columns - TOKEN)
+    segments = columns + TOKEN + COLUMN_BYTES * load_i64(columns)
+    dictionaries = segments + TOKEN + SEGMENT_BYTES * load_i64(segments)
+    places = dictionaries + TOKEN * (1 + load_i64(dictionaries))
     n, n_columns, n_segments = load_i64(places), load_i64(columns), load_i64(segments)
-    rows, status = places + _TOKEN * (n + 1), 0
-    if not _are_described(columns, segments, dictionaries):
+    rows, status = places + TOKEN * (n + 1), 0
+    if not are_described(columns, segments, dictionaries):
         status = STALE
     elif not _are_rows(rows, n_columns, end) or load_i64(rows) != n:
         status = TOO_MUCH
@@ -799,7 +666,7 @@ def write_rows(request: bytes) -> I64:
     return reply[:n_words]
 
 
-@_helper
+@helper
 def _hash_string(at: int, length: int, key: int) -> Any:
     """See `hashing.hash_keyed`."""
     total, mask = length, 0
@@ -809,21 +676,21 @@ def _hash_string(at: int, length: int, key: int) -> Any:
     return total
 
 
-@_kernel(types.int64[::1])
+@request_kernel(types.int64[::1])
 def hash_rows(request: bytes) -> I64:
     """Return `hash_row` of a seed and each row. The request is (seed, rows); for any other, return none."""
     tokens = np.empty(2 * len(request) + 2, np.int64)  # One to spare.
     first = address_of(tokens)
-    end = _parse(address_of(request), len(request), first)
-    seed, rows = first + _TOKEN, first + 2 * _TOKEN
-    width = load_i64(rows + _TOKEN)
+    end = parse_tokens(address_of(request), len(request), first)
+    seed, rows = first + TOKEN, first + 2 * TOKEN
+    width = load_i64(rows + TOKEN)
     n = load_i64(rows) if field(seed, 1) == INTEGER and _are_rows(rows, width, end) else 0
     hashes = np.empty(n, np.int64)
     for k in range(n):
         hashed = _mix(add(load_i64(seed), _GOLDEN))
         key = hashed | 1
         for j in range(width):
-            token = rows + _TOKEN * (2 + j + k * (width + 1))
+            token = rows + TOKEN * (2 + j + k * (width + 1))
             value, tag = load_i64(token), field(token, 1)
             if tag == FLOAT:
                 value = _NAN if np.isnan(bits_float(value)) else 0 if bits_float(value) == 0.0 else value

@@ -15,6 +15,7 @@ FIRST = (
     "programs",
     "comparing",
     "rows",
+    "lookups",
     "zones",
     "limits",
     "query_sets",

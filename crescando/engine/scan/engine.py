@@ -87,6 +87,7 @@ from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.shapes import Shapes
+from crescando.engine.storage import index_keeper
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.write_results import Count, Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError
@@ -158,8 +159,8 @@ LONG_ROWS = 1 << 19
 READ_BYTES_MAX = 4 << 30
 """The memory that outdated snapshots can retain, and that one program can hold if there is no pool."""
 
-_BUFFERS_SHARE = 8
-"""The unused buffers of programs can have that memory divided by this."""
+_BUFFERS_SHARE, _INDEXES_SHARE = 8, 2
+"""The unused buffers of programs, and the indexes, can have that memory divided by these."""
 
 BATCH_READS_MAX = 256
 """A batch of programs that waits accepts further reads until it has this many."""
@@ -247,6 +248,7 @@ class ScanEngine:
         self._to_compact: set[int] = set()
         self.untidy: set[int] = set()
         """See `TidyingEngine`."""
+        self.indexes = index_keeper.IndexKeeper(self.untidy, READ_BYTES_MAX)
         self._captured: frozenset[int] = frozenset()
         self._changes: list[Captured] = []
         self._used_loads: ScanLoads | None = None
@@ -311,16 +313,22 @@ class ScanEngine:
                     yield
 
     def upkeep(self) -> Iterator[None]:
-        """Enlarge and clean up dictionaries, and compact large segments, in steps; see `TidyingEngine`."""
+        """Tend dictionaries, compact large segments and build indexes, in steps; see `TidyingEngine`."""
         while self.untidy:
             table_id = min(self.untidy)
             table = self._tables.get(table_id)
             n_replaced = 0 if table is None else table.n_replaced
-            if table is None or not (table.advance_upkeep() or table.advance_compaction()):
-                self.untidy.remove(table_id)
-            else:
+            if table is not None and (table.advance_upkeep() or table.advance_compaction()):
                 self._release_replaced(table, n_replaced)
+            elif self.indexes.advance(table_id):
+                self._programs.states.retire(table_id)  # A state has the indexes of its moment.
+            else:
+                self.untidy.remove(table_id)
             yield
+
+    def on_untidy(self, wake: Callable[[], object]) -> None:
+        """Call a function, in any thread, when a read outside a cycle has left work for `upkeep`."""
+        self.indexes.wake = wake
 
     def _release_replaced(self, table: ScanTable, n_replaced: int) -> None:
         """Drop what would retain an old dictionary or segment, given the earlier `n_replaced`."""
@@ -593,6 +601,8 @@ class ScanEngine:
             raise InvariantError(f"table {schema.id} already exists")
         table = self._tables[schema.id] = ScanTable(schema, self._ranges, self._main_table(schema.id))
         table.untidy = self.untidy
+        if self._main is None:
+            table.keeper, self.indexes.tables[schema.id] = self.indexes, table
         table.upkeep.is_pinned = partial(ScanEngine._is_pinned, weakref.proxy(self))
 
     def _is_pinned(self, dictionary: Dictionary) -> bool:
@@ -608,6 +618,8 @@ class ScanEngine:
         if (dropped := self._tables.pop(table, None)) is not None:
             dropped.upkeep.cancel()
             dropped.leave_relatives()
+        self.indexes.tables.pop(table, None)
+        self.indexes.forget_table(table)
         self._shapes.evict_table(table)
         self._samples.pop(table, None)
 
@@ -618,6 +630,7 @@ class ScanEngine:
             self.branches.close_table(schema.id)
         self._samples.pop(schema.id, None)
         self._tables[schema.id].alter(schema, self._main_table(schema.id))
+        self.indexes.forget_table(schema.id)
 
     def _main_table(self, table: int) -> ScanTable | None:
         """In a shadow engine, return the main engine's table, whose dictionaries are shared."""
@@ -654,9 +667,9 @@ class ScanEngine:
         return self._key_executor.is_brief(entries, self._tables, self._captured)
 
     def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
-        """Return the outputs for each row of a valid read that lists a few keys, if that is quick.
+        """Return the outputs for each row of a valid read of a few rows, if that is quick.
 
-        A key is the primary key, or the values of other columns; see `fast_paths.key_lists`.
+        With a limit, they are unsorted, and include the first rows.
         """
         table = self._tables.get(shape.table)
         statement = None if table is None else self._shapes.key_statement(shape, table)
@@ -868,6 +881,7 @@ class ScanEngine:
         self._programs.resources = resources._replace(bytes_max=bytes_max, read_bytes_max=read_bytes_max)
         resources.buffers.bytes_max = min(resources.buffers.bytes_max, bytes_max // _BUFFERS_SHARE)
         self._shapes.kept.bytes_max = min(self._shapes.kept.bytes_max, bytes_max)
+        self.indexes.bytes_max = n_bytes // _INDEXES_SHARE or self.indexes.bytes_max
 
     def disable_reuse(self) -> None:
         """Let no read keep or reuse partial results. Call this before the first read."""
@@ -882,6 +896,7 @@ class ScanEngine:
         pool.add_cache(self._shapes.kept, is_cheap=True, is_lasting=True)
         pool.add_cache(resources.buffers, is_cheap=True)
         pool.add_cache(resources.memos)
+        pool.add_cache(self.indexes)
         pool.add_cache(cache.RESULTS)
 
     def _execute_logged(
@@ -958,10 +973,12 @@ class ScanEngine:
         for shape in shapes:
             table = None if shape is None else self._tables.get(shape.table)
             statement = None if shape is None or table is None else self._shapes.key_statement(shape, table)
-            if table is None or statement is None or not statement.has_result:
+            if table is None or statement is None or not statement.can_execute(table):
                 return False
-            if statement.searches and table.n_stored > _BRIEF_TABLE_ROWS:
-                return False
+            if isinstance(statement, key_statements.KeyStatement) and statement.searches:
+                may_scan = not statement.needs_index and table.n_stored <= _BRIEF_TABLE_ROWS
+                if not (statement.is_served or may_scan):
+                    return False
             if table not in seen:
                 if table.staged or table.needs_upkeep:
                     return False
@@ -1171,6 +1188,7 @@ class ScanEngine:
         """
         self._forget_programs()
         self._joins.forget()
+        self.indexes.clear()
         for table in self._tables.values():
             if table.reclaim(is_last_resort=is_last_resort):
                 for each in table, *table.relatives:
@@ -1192,6 +1210,8 @@ class ScanEngine:
             return Explained(fault=str(fault))
         with np.errstate(all="ignore"):
             found = explain(table, plan, parameters, self._evaluator, self._block_rows)
+        lookups = self._index_steps(table, plan, parameters)
+        found = replace(found, steps=(*lookups, *found.steps))
         if not plan.is_read:
             return found
         reason = executors.reason_for_cycle(plan, table, is_long=self._chooser.is_long(shape), is_alone=True)
@@ -1202,12 +1222,19 @@ class ScanEngine:
             if isinstance(program, str):
                 reason = program
             else:
-                found = replace(found, program=program.steps, listing=program.listing)
+                found = replace(found, program=(*lookups, *program.steps), listing=program.listing)
         if reason is None:
             return replace(
                 found, executor="a prepared program; in a crowd of reads, a cycle", is_program=True
             )
         return replace(found, executor=f"a cycle, since {reason}")
+
+    def _index_steps(self, table: ScanTable, plan: ShapePlan, parameters: tuple[Any, ...]) -> list[str]:
+        from crescando.engine.scan.lookups.conditions import Conditions
+        from crescando.engine.scan.lookups.description import index_steps
+
+        leads = () if plan.fixes_key or plan.is_insert else Conditions.of(plan, is_ordered=True).leads
+        return [*index_steps(table, leads, parameters)]
 
     def _explain_join(self, shape: JoinShape, table: ScanTable, parameters: tuple[Any, ...]) -> Explained:
         found = Explained("join", table.schema.name, table.n_rows, kernels=kernels.active(), is_program=True)
@@ -1251,6 +1278,7 @@ class ScanEngine:
         ranges = [each() for each in self._range_snapshots]
         # A current state has the arrays of its live table, and comparing those would take milliseconds.
         snapshots = [*counted, *ranges, *self._generations.snapshots, *self._programs.states.retired]
+        indexes = self.indexes.sizes()
         return {
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_staged for table in tables),
@@ -1259,9 +1287,14 @@ class ScanEngine:
             + self._retained_bytes(snapshots)
             + (self.branches.n_bytes if self.branches else 0)
             + self._joins.kept_bytes
+            + sum(indexes.values())
             + self._shapes.n_bytes
             + self._programs.n_bytes,
             "kept_bytes": self._shapes.kept.n_bytes,
+            "indexes": len(indexes),
+            "index_bytes": sum(indexes.values()),
+            "index_builds": self.indexes.n_builds,
+            "index_lookups": self.indexes.n_lookups,
             "pinned_bytes": self._retained_bytes(pins),
             "unused_bytes": sum(table.unused_bytes for table in tables),
             **self._counters,
@@ -1452,7 +1485,10 @@ class ScanEngine:
             if len(members) == 0:
                 return None
             constants = Constants(members.parameters)
-        return ShapeGroup(plan, members, constants)
+        if plan.is_insert or table.keeper is None or table.n_stored < index_keeper.INDEXED_ROWS_MIN:
+            return ShapeGroup(plan, members, constants)
+        known = self._shapes.find(plan.shape, {plan.shape.table: table})
+        return ShapeGroup(plan, members, constants, known.lookup)
 
 
 @lru_cache(maxsize=16)
@@ -1469,8 +1505,7 @@ def _without_refused(groups: list[ShapeGroup], refused: tuple[int, ...]) -> list
         if kept.all():
             left.append(group)
         elif kept.any():
-            members = members.keep(kept)
-            left.append(ShapeGroup(group.plan, members, Constants(members.parameters)))
+            left.append(group.keep(kept))
     return left
 
 

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from crescando.engine.plan import ShapePlan, make_plan
     from crescando.engine.scan.fast_paths.key_statements import KeyStatement
     from crescando.engine.scan.fast_paths.row_inserts import RowInsert
+    from crescando.engine.scan.lookups.conditions import Conditions
+    from crescando.engine.scan.lookups.search import Lookup
     from crescando.engine.scan.programs.prepared import PreparedShape
     from crescando.engine.scan.programs.states import TableStates
     from crescando.engine.storage.table import ScanTable
@@ -35,6 +37,8 @@ else:
     lazy_import(globals(), "crescando.engine.plan", "ShapePlan", "make_plan")
     lazy_import(globals(), "crescando.engine.scan.fast_paths.key_statements", "KeyStatement")
     lazy_import(globals(), "crescando.engine.scan.fast_paths.row_inserts", "RowInsert")
+    lazy_import(globals(), "crescando.engine.scan.lookups.conditions", "Conditions")
+    lazy_import(globals(), "crescando.engine.scan.lookups.search", "Lookup")
     lazy_import(globals(), "crescando.engine.scan.programs.prepared", "PreparedShape")
 
 SHAPES_MAX = 2_048
@@ -66,6 +70,13 @@ class KnownShape:
             copied = {key: each.table for key, each in (copies or {}).items()}
             self.prepared = PreparedShape(self.plan, {**tables, **copied}, self._kept)
         return self.prepared
+
+    @cached_property
+    def lookup(self) -> Lookup | None:
+        """That of its cycles, if indexes can serve a statement on one table."""
+        assert isinstance(self.plan, ShapePlan)
+        conditions = Conditions.of(self.plan, is_ordered=False)
+        return Lookup(conditions) if conditions.leads and not self.plan.fixes_key else None
 
     @cached_property
     def lengthens_strings(self) -> bool:

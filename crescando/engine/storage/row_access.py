@@ -17,17 +17,15 @@ import numpy as np
 
 from crescando.compute import kernels
 from crescando.compute.columns.dictionary import Dictionary
-from crescando.compute.columns.sequential_codes import SequentialCodes
-from crescando.compute.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.compute.columns.sort_keys import I64
 from crescando.compute.columns.system_columns import descriptor_indexes
 from crescando.compute.kernels.rows import BOOLEAN, FLOAT, INTEGER, ROW_BITS, STALE
 from crescando.compute.statement.shape import column_of
-from crescando.engine.storage import zones
 from crescando.engine.storage.key_search import find_keys, left_unindexed
 from crescando.engine.storage.locator import TAIL_ROWS, hash_key
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import FEW_ROWS
-from crescando.engine.storage.table import ScanTable
+from crescando.engine.storage.table import Handles, ScanTable
 from crescando.errors import InvariantError
 from crescando.schema import DataType
 
@@ -35,9 +33,6 @@ Values = tuple[Any, ...]
 
 Found = tuple[list[int], list[Values]]
 """Places, and the outputs of those that are not -1."""
-
-_Span = tuple[int, int, int]
-"""The number of a segment, and the start and stop of some of its rows."""
 
 ROWS_MAX = 256
 """A search that finds more rows is left to a scan."""
@@ -48,40 +43,41 @@ STRING_BYTES_MAX = 1 << 20
 FEW_KEYS = 12
 """Without the kernels, up to this many keys are handled one at a time, which avoids NumPy's cost per call."""
 
-ZONED_ROWS_MIN, ZONES_MAX = 1 << 19, 8
-"""In this many rows, a search for one key reads only the zones that can have it, if they are this few."""
-
 ROW_MASK = (1 << ROW_BITS) - 1
-
-_PLAIN_ROW_NS = 6
-"""The approximate cost of decoding and comparing one value with NumPy."""
 
 _SEGMENT, _DICTIONARY = (
     attrgetter("descriptor.handle", "n_rows", "is_guarded"),
     attrgetter("descriptor.handle"),
 )
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(tuple[int, list[int], list[Values]]).decode
-_UNENCODABLE = TypeError, OverflowError, UnicodeError
+UNENCODABLE = TypeError, OverflowError, UnicodeError
 
 
-class _Access:
-    """Some columns of one version of a table's schema."""
+class ColumnAccess:
+    """Some columns of one version of a table's schema. Strings may be accessed `as_codes`."""
 
-    def __init__(self, table: ScanTable, columns: Sequence[int]) -> None:
+    def __init__(self, table: ScanTable, columns: Sequence[int], *, as_codes: bool = False) -> None:
         self._columns = columns
-        self._strings = [each for each in dict.fromkeys(columns) if each in table.dictionaries]
+        self._strings = [] if as_codes else [x for x in dict.fromkeys(columns) if x in table.dictionaries]
         indices = descriptor_indexes(table.types)
         self._plan = msgspec.Raw(_encode([(indices[x], self._form(x, table.types[x])) for x in columns]))
 
     def _form(self, column: int, kind: DataType) -> int:
-        if kind.is_textual:
+        if column in self._strings:
             return self._strings.index(column)
         return FLOAT if kind.is_float else BOOLEAN if kind is DataType.BOOL else INTEGER
 
-    def _call(self, kernel: Any, table: ScanTable, segments: list[Segment], first: Any, second: Any) -> Any:
+    def _call(
+        self,
+        kernel: Any,
+        table: ScanTable,
+        segments: list[Segment],
+        *items: Any,
+        handles: Handles | None = None,
+    ) -> Any:
         dictionaries = map(_DICTIONARY, map(table.dictionaries.__getitem__, self._strings))
         # The handles in `request` keep the arrays alive until the kernel has returned.
-        request = self._plan, [*map(_SEGMENT, segments)], [*dictionaries], first, second
+        request = self._plan, [*map(handles.get if handles else _SEGMENT, segments)], [*dictionaries], *items
         return kernel(_encode(request))
 
     def _describe(self, table: ScanTable, segments: list[Segment]) -> None:
@@ -93,44 +89,24 @@ class _Access:
                 dictionary.describe()
 
 
-class RowReader(_Access):
-    """Returns the `outputs` of the rows that have given values in the `key` columns, none of them a float.
-
-    Any other key than the primary key needs a search, which gives up after about `search_ns`.
-    """
+class RowReader(ColumnAccess):
+    """Returns the `outputs` of the rows with given primary keys, which have no floats."""
 
     def __init__(
-        self,
-        table: ScanTable,
-        key: Sequence[int],
-        outputs: Sequence[int],
-        search_ns: int = 0,
-        string_bytes_max: int = STRING_BYTES_MAX,
+        self, table: ScanTable, outputs: Sequence[int], string_bytes_max: int = STRING_BYTES_MAX
     ) -> None:
-        super().__init__(table, (*key, *outputs))
-        self._key, self._outputs, self._search_ns = key, outputs, search_ns
-        self._string_bytes_max = string_bytes_max
-        self.is_primary = tuple(key) == table.key_ids
-        self._is_zoned = bool(key) and table.dictionaries.keys().isdisjoint(key)
-        """False once the rows have proved not to be in the order of the key."""
-        self._limits = msgspec.Raw(
-            _encode((len(key), self.is_primary, ROWS_MAX, search_ns, string_bytes_max))
-        )
+        super().__init__(table, (*table.key_ids, *outputs))
+        self._key, self._outputs, self._string_bytes_max = table.key_ids, outputs, string_bytes_max
+        self._limits = msgspec.Raw(_encode((len(self._key), string_bytes_max)))
 
     def read(
         self, table: ScanTable, segments: list[Segment], keys: Sequence[Values], *, may_index: bool = True
     ) -> Found | None:
-        """Return the place of each primary key (-1 if absent), or the ascending places for any other keys.
+        """Return the place of each key, or -1 if it is absent.
 
         A string may be given as its code. Return None if that is too much work; without `may_index`, that
         includes indexing many rows or strings first.
         """
-        if (
-            not self.is_primary
-            and len(keys) == 1
-            and (spans := self._zones_with(segments, keys[0])) is not None
-        ):
-            return self._read_plainly(table, segments, keys, spans)
         if (compiled := kernels.compiled("rows")) is None:
             return (
                 self._read_plainly(table, segments, keys)
@@ -141,12 +117,12 @@ class RowReader(_Access):
             status, places, rows = _decode(
                 self._call(compiled.read_rows, table, segments, self._limits, keys)
             )
-        except _UNENCODABLE:
+        except UNENCODABLE:
             return None
         if status == STALE and (may_index or self._is_indexed(table, segments)):
-            if self.is_primary and left_unindexed(segments):
+            if left_unindexed(segments):
                 return self._read_plainly(table, segments, keys)
-            for segment in segments if self.is_primary else ():
+            for segment in segments:
                 segment.index(table.key_ids)
             for column in table.dictionaries.keys() & self._key:
                 table.dictionaries[column].update_table()
@@ -158,31 +134,8 @@ class RowReader(_Access):
                 raise InvariantError(f"table {table.schema.name!r} has a row that cannot be decoded")
         return None if status else (places, rows)
 
-    def _zones_with(self, segments: list[Segment], key: Values) -> list[_Span] | None:
-        """Return the few zones that can have a key of integers, or None if all rows must be searched."""
-        if not self._is_zoned or (n_rows := sum([each.n_rows for each in segments])) < ZONED_ROWS_MIN:
-            return None
-        if not all(type(each) is int and KEY_MIN <= each <= KEY_MAX for each in key):
-            return None
-        column, value, size = self._key[0], key[0], zones.ZONE_ROWS
-        n_unbounded, spans = 0, list[_Span]()
-        for number, segment in enumerate(segments):
-            if segment.zones.excludes(column, segment.versions.get(column, 0), segment.n_rows, value):
-                continue
-            # Successive searches share the work of computing the bounds.
-            n_unbounded += not segment.zones.has_bounds(column)
-            if n_unbounded > 1:
-                return None
-            lows, highs = segment.ends(column).T
-            found = ((lows <= value) & (highs >= value)).nonzero()[0].tolist()
-            spans += [(number, zone * size, min(zone * size + size, segment.n_rows)) for zone in found]
-        if len(spans) > ZONES_MAX:
-            self._is_zoned = 2 * len(spans) * size < n_rows
-            return None
-        return spans
-
     def _is_indexed(self, table: ScanTable, segments: list[Segment]) -> bool:
-        for segment in segments if self.is_primary else ():
+        for segment in segments:
             if segment.n_rows > TAIL_ROWS and not segment.is_indexed:
                 return False
         for column in self._key if self._strings else ():
@@ -191,33 +144,16 @@ class RowReader(_Access):
         return True
 
     def _read_plainly(
-        self,
-        table: ScanTable,
-        segments: list[Segment],
-        keys: Sequence[Values],
-        spans: list[_Span] | None = None,
+        self, table: ScanTable, segments: list[Segment], keys: Sequence[Values]
     ) -> Found | None:
         dictionaries = table.dictionaries
         if self._strings and keys and not dictionaries.keys().isdisjoint(self._key):
             keys = [
-                *zip(*map(_codes, map(dictionaries.get, self._key), zip(*keys, strict=True)), strict=True)
+                *zip(*map(codes_of, map(dictionaries.get, self._key), zip(*keys, strict=True)), strict=True)
             ]
-        places = self._locate(segments, keys) if self.is_primary else self._search(segments, keys, spans)
-        if places is None:
-            return None
-        if len(places) > FEW_KEYS:
-            rows = self._gather(table, segments, places)
-            return None if rows is None else (places, rows)
-        rows, n_max = [], self._string_bytes_max
-        for place in places:
-            if place >= 0:
-                segment, row = segments[place >> ROW_BITS], place & ROW_MASK
-                rows.append(
-                    tuple([_value(segment, row, x, dictionaries.get(x), n_max) for x in self._outputs])
-                )
-                if _LONG in rows[-1]:
-                    return None
-        return places, rows
+        places = self._locate(segments, keys)
+        rows = read_places(table, segments, places, self._outputs, self._string_bytes_max)
+        return None if rows is None else (places, rows)
 
     def _locate(self, segments: list[Segment], keys: Sequence[Values]) -> list[int]:
         key_ids, places = tuple(self._key), [-1] * len(keys)
@@ -240,55 +176,29 @@ class RowReader(_Access):
                     break
         return places
 
-    def _search(
-        self, segments: list[Segment], keys: Sequence[Values], spans: list[_Span] | None
-    ) -> list[int] | None:
-        wanted = {key for key in keys if None not in key}
-        if not wanted:
-            return []
-        if spans is None:
-            if _PLAIN_ROW_NS * sum([each.n_rows for each in segments]) > self._search_ns:
-                return None
-            spans = [(number, 0, each.n_rows) for number, each in enumerate(segments)]
-        first, *others = [np.array(sorted(set(x)), np.int64) for x in zip(*wanted, strict=True)]
-        places: list[int] = []
-        for number, start, stop in spans:
-            segment = segments[number]
-            column = segment.data[self._key[0]]
-            if isinstance(column, SequentialCodes):
-                rows = column.find(first, start, stop)[0]
-            else:
-                values = column[start:stop]
-                rows = (
-                    start + (values == first[0] if len(first) == 1 else np.isin(values, first)).nonzero()[0]
-                )
-            for column_id, values in zip(self._key[1:], others, strict=True):
-                rows = rows[np.isin(segment.data[column_id][rows], values)]
-            for mask in (segment.alive, *map(segment.valid.get, self._key)):
-                rows = rows if mask is None or not len(rows) else rows[mask[rows]]
-            if len(places) + len(rows) > ROWS_MAX:
-                return None
-            found = zip(*[segment.data[x][rows].tolist() for x in self._key if len(rows)], strict=True)
-            places += [
-                number << ROW_BITS | x for x, key in zip(rows.tolist(), found, strict=True) if key in wanted
-            ]
-        return places
 
-    def _gather(self, table: ScanTable, segments: list[Segment], places: list[int]) -> list[Values] | None:
-        found: dict[int, Values] = {}
-        for number, (indices, rows) in by_segment(places).items():
-            at = np.array(rows, np.int64)
-            columns = [
-                _values(segments[number], at, x, table.dictionaries.get(x), self._string_bytes_max)
-                for x in self._outputs
-            ]
-            if _LONG in columns:
-                return None
-            found.update(zip(indices, zip(*columns, strict=True) if columns else repeat(()), strict=False))
-        return [*map(found.__getitem__, sorted(found))]
+def read_places(
+    table: ScanTable, segments: list[Segment], places: list[int], outputs: Sequence[int], n_bytes_max: int
+) -> list[Values] | None:
+    """Without the kernels, return the outputs at the places that are not -1, unless strings are too long."""
+    dictionaries = table.dictionaries
+    if len(places) <= FEW_KEYS:
+        located = [(segments[each >> ROW_BITS], each & ROW_MASK) for each in places if each >= 0]
+        rows = [
+            tuple([_value(*each, x, dictionaries.get(x), n_bytes_max) for x in outputs]) for each in located
+        ]
+        return None if any(_LONG in each for each in rows) else rows
+    found: dict[int, Values] = {}
+    for number, (indices, numbers) in by_segment(places).items():
+        at = np.array(numbers, np.int64)
+        columns = [_values(segments[number], at, x, dictionaries.get(x), n_bytes_max) for x in outputs]
+        if _LONG in columns:
+            return None
+        found.update(zip(indices, zip(*columns, strict=True) if columns else repeat(()), strict=False))
+    return [*map(found.__getitem__, sorted(found))]
 
 
-class RowWriter(_Access):
+class RowWriter(ColumnAccess):
     """Writes valid values of `columns`. A kernel writes those that fit in place, and `Segment` the others."""
 
     def update(
@@ -334,7 +244,7 @@ class RowWriter(_Access):
             return None
         try:
             n_added, *failed = self._call(compiled.write_rows, table, segments, places, rows).tolist()
-        except _UNENCODABLE:
+        except UNENCODABLE:
             return None
         if n_added == STALE:
             self._describe(table, segments)
@@ -398,7 +308,7 @@ _LONG = object()
 """Stands for strings that are too long."""
 
 
-def _codes(dictionary: Dictionary | None, values: Values) -> Sequence[int | None]:
+def codes_of(dictionary: Dictionary | None, values: Values) -> Sequence[int | None]:
     """Replace strings by their codes, and by None if they have none."""
     if dictionary is None:
         return values

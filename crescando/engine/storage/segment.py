@@ -11,7 +11,7 @@ Invariants:
 """
 
 import weakref
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
@@ -43,6 +43,9 @@ from crescando.engine.storage.segment_data import U64, SegmentData
 from crescando.engine.storage.sharing import Sharing
 from crescando.engine.storage.zones import Zones
 from crescando.schema import DataType
+
+if TYPE_CHECKING:
+    from crescando.engine.storage.indexes import SegmentIndex
 
 _DESCRIBED = frozenset({"alive", "capacity", "data", "valid", "_locator", "_positions"})
 
@@ -128,6 +131,7 @@ class Segment(SegmentData):
         "capacity",
         "descriptor",
         "drain_rank",
+        "indexes",
         "is_guarded",
         "numbering",
         "range_index",
@@ -169,6 +173,8 @@ class Segment(SegmentData):
         self._zones: Zones | None = None
         self.versions: dict[int, int] = {}
         """By column id, the number of updates that `zones` has recorded."""
+        self.indexes: Mapping[Hashable, SegmentIndex] = {}
+        """By the names of their keys. It is replaced instead of modified, since snapshots share it."""
         self.watchers: tuple[Callable[[Iterable[int], I64 | int], None], ...] = ()
         """They receive the arguments of `note_update`, once `zones` is in use."""
         self._sizes: list[_Footprint] = []
@@ -211,6 +217,7 @@ class Segment(SegmentData):
         segment._locator, segment._sizes = None, []
         segment._origin = segment._sharing = segment.drain_rank = None
         segment._zones, segment.versions = snapshot.zones, snapshot.versions
+        segment.indexes = {}
         return segment
 
     def split(self, range_index: int, alive: Mask, drain_rank: int) -> Segment:
@@ -246,6 +253,9 @@ class Segment(SegmentData):
             fork._origin = fork.snapshot()
         if self._locator is not None and all(origins[key][0] is self for key in self._locator.key_ids):
             fork.locator(tuple(self._locator.key_ids)).adopt(self._locator)
+        for name, index in self.indexes.items():
+            if origins.get(index.column) == (self, index.column):
+                fork.set_index(name, index.copy())
         self._share_with(fork)
         return fork
 
@@ -385,6 +395,11 @@ class Segment(SegmentData):
             self._locator = Locator(key_ids)
         return self._locator
 
+    def set_index(self, name: Hashable, index: SegmentIndex | None) -> None:
+        """Add, replace or drop an index."""
+        others = {key: each for key, each in self.indexes.items() if key != name}
+        self.indexes = others if index is None else {**others, name: index}
+
     @property
     def zones(self) -> Zones:
         """The bounds of the columns. Updates are recorded from the first use on."""
@@ -406,6 +421,9 @@ class Segment(SegmentData):
 
     def note_update(self, column_ids: Iterable[int], rows: I64 | int) -> None:
         """Record that rows in use are overwritten; every writer of the arrays must call this."""
+        for name, index in self.indexes.items() if self.indexes else ():
+            if index.column in column_ids and not index.note(rows):
+                self.set_index(name, None)
         if self._zones is None:
             return
         for watcher in self.watchers:
@@ -425,8 +443,8 @@ class Segment(SegmentData):
             self._zones.note_update(column_id, changed, version)
 
     def _note_masked_update(self, column_ids: Collection[int], is_changed: Mask) -> None:
-        """Like `note_update`, but list the rows only if a watcher needs them."""
-        if self.watchers:
+        """Like `note_update`, but list the rows only if a watcher or an index needs them."""
+        if self.watchers or any(each.column in column_ids for each in self.indexes.values()):
             self.note_update(column_ids, is_changed.nonzero()[0])
         else:
             starts = np.arange(0, len(is_changed), zones.ZONE_ROWS)
@@ -684,6 +702,7 @@ class Segment(SegmentData):
         self._histories.pop(column_id, None)
         self._sizes = []
         self._note_rewrite(column_id)
+        self.set_index(column_id, None)
         if self._locator is not None and column_id in self._locator.key_ids:
             self._locator = None
 
@@ -715,6 +734,7 @@ class Segment(SegmentData):
         self._histories.pop(column_id, None)
         self._sizes = []
         self._note_rewrite(column_id)
+        self.indexes = {name: each for name, each in self.indexes.items() if each.column != column_id}
 
     def _note_rewrite(self, column_id: int) -> None:
         """Forget all bounds after a change of a whole column. A checkpoint can still reuse the others."""
@@ -799,7 +819,7 @@ class Segment(SegmentData):
             )
         self._locator, self._sizes, self._zones, self.versions = None, [], None, {}
         self._origin = self.drain_rank = None
-        self.numbering = object()
+        self.numbering, self.indexes = object(), {}
 
     def _compact_array(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
         is_new = release or self._is_shared(array)

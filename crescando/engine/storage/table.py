@@ -31,6 +31,7 @@ from crescando.compute.statement.load_steps import REMOVALS, Begin, LoadWrite
 from crescando.compute.statement.partition import position_rule
 from crescando.engine.storage import segment_set
 from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
+from crescando.engine.storage.index_keeper import IndexKeeper
 from crescando.engine.storage.row_key_columns import RowKeyTypes
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
 from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, NewColumns, SegmentSet
@@ -40,6 +41,9 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
 
 U64 = NDArray[np.uint64]
+
+type Handles = dict[Segment, tuple[object, int, bool]]
+"""What a row kernel receives for each segment: its descriptor, its rows, and whether it is guarded."""
 
 GC_STRINGS_MIN, GC_BYTES_MIN = 4_096, 1 << 18
 """Dictionaries up to both sizes are not checked for unused strings."""
@@ -162,6 +166,10 @@ class ScanTable(SegmentSet):
         self.upkeep = DictionaryUpkeep(self)
         self.untidy: set[int] = set()
         """The ids of the tables that wait for `advance_upkeep`. An engine's tables share one set."""
+        self.keeper: IndexKeeper | None = None
+        """That of its engine, if the table may have indexes."""
+        self.handles: Handles | None = None
+        """Set in a snapshot that threads share, whose searches borrow the descriptors of the live table."""
         self.relatives: tuple[ScanTable, ...] = ()
         self._is_shadow = main is not None
         self._shadows: WeakSet[ScanTable] = WeakSet()
@@ -228,9 +236,11 @@ class ScanTable(SegmentSet):
             for segment in segments:
                 if segment.n_rows:
                     snapshots.append(segment.snapshot())
-                    table.segments[range_index].append(
-                        Segment.from_snapshot(snapshots[-1], range_index, segment.string_columns.copy())
-                    )
+                    frozen = Segment.from_snapshot(snapshots[-1], range_index, segment.string_columns.copy())
+                    frozen.indexes = segment.indexes
+                    table.segments[range_index].append(frozen)
+        if self.keeper is not None and self.keeper.n_builds:
+            self.keeper.snapshots.add(table)
         return table, snapshots
 
     def estimate_size(self, scope: Scope, *, may_sample: bool = False) -> tuple[int, int]:

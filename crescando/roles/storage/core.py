@@ -324,6 +324,11 @@ class Storage:
             self.pins.on_time(now_s)
             self._flush_bulk(now_s)
 
+    def request_upkeep(self, now_s: float) -> None:
+        """Note that the engine has work for `TidyingEngine.upkeep`, which a read outside a cycle has left."""
+        self._needs_upkeep = True
+        self._wake(now_s)
+
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
         self.follower.join(self.multicast, self._labels, self.host)

@@ -40,7 +40,7 @@ def test_a_lookup_indexes_one_segment_and_searches_the_others(n_keys, monkeypatc
     bench, stored = loaded(monkeypatch, primary_key=("k", "x"))
     delete_below(bench, 1)
     chance, segments = random.Random(1), list(stored.all_segments())
-    reader = row_access.RowReader(stored, stored.key_ids, stored.key_ids)
+    reader = row_access.RowReader(stored, stored.key_ids)
     for turn in range(1, 20):
         keys = [(k, k % chance.choice((8, 8, 7))) for k in chance.choices(range(5_000), k=n_keys)]
         _, rows = reader.read(stored, segments, keys)

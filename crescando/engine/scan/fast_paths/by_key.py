@@ -68,11 +68,11 @@ class KeyExecutor:
     def is_brief(
         self, operations: Sequence[DataEntry], tables: Mapping[int, ScanTable], captured: Container[int]
     ) -> bool:
-        """Return whether `execute` can be expected to take a whole batch, without searching a table."""
+        """Return whether `execute` can be expected to take a whole batch, without scanning a table."""
         runs = self._runs(operations, tables, captured)
         return bool(runs) and all(
-            statement.is_brief(each.parameters)
-            for statement, _, run in runs
+            statement.is_brief(table, each.parameters)
+            for statement, table, run in runs
             if isinstance(statement, KeyStatement)
             for each in run
         )
@@ -91,7 +91,7 @@ class KeyExecutor:
                 shape, sender = entry.shape, entry.sender
                 table = tables.get(shape.table)
                 statement = None if table is None or not table.segments else self._statement(shape, table)
-                if table is None or statement is None or not statement.has_result:
+                if table is None or statement is None or not statement.can_execute(table):
                     return []
                 if shape.table in captured and not statement.is_read:
                     return []

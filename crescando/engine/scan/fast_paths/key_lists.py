@@ -1,4 +1,4 @@
-"""Derive from a predicate the keys of its rows: the primary key, or the values of other columns."""
+"""Derive from a predicate the primary keys of its rows."""
 
 from collections.abc import Callable, Sequence
 from itertools import compress, product
@@ -39,7 +39,7 @@ class KeyList:
     Attributes
     ----------
     columns : tuple of int
-        The primary key if the predicate limits all of it, or else the columns compared by ``=`` or ``IN``.
+        The primary key if the predicate limits all of it; otherwise none.
     rest : tuple of Term
         The conjuncts that remain to be tested.
     one : callable or None
@@ -57,7 +57,7 @@ class KeyList:
                         sources[column], used[column] = given, [term]
                 case (ColumnRef(column, kind), op, given) if kind.is_integer and given.type.is_integer:
                     bounds[column, op[0]] = op, given, term
-        self.columns = tuple(sources)
+        self.columns: tuple[int, ...] = ()
         if all(x in sources or ((x, ">") in bounds and (x, "<") in bounds) for x in table.key_ids):
             self.columns = table.key_ids
             for column in set(self.columns) - sources.keys():

@@ -38,8 +38,8 @@ _WHOLE_RING = (FULL_RING,)
 class RowInsert:
     """A prepared shape; see `KeyStatement` for the interface."""
 
-    may_orphan_strings = has_result = True
-    is_read = searches = False
+    may_orphan_strings = True
+    is_read = False
 
     @staticmethod
     def of(table: ScanTable, shape: Shape) -> RowInsert | None:
@@ -71,8 +71,8 @@ class RowInsert:
         stored = [*given, *omitted, *(() if self._key else (HIDDEN_POSITION, HIDDEN_ORDINAL))]
         self._nulls = (None,) * len(omitted)
         self._returned = [None if x.is_before else stored.index(x.column.column) for x in shape.returning]
-        self._reader = RowReader(table, table.key_ids, ())
-        self._old_values, self._appender = RowReader(table, table.key_ids, given), RowWriter(table, stored)
+        self._reader = RowReader(table, ())
+        self._old_values, self._appender = RowReader(table, given), RowWriter(table, stored)
         self._updaters: dict[tuple[int, ...], RowWriter] = {}
         """By the indices of the given columns that they write."""
 
@@ -114,6 +114,10 @@ class RowInsert:
                 if row[index] is not None and not low <= row[index] <= high:
                     return None
         return None if None in chain.from_iterable(map(self._required, rows)) else (rows, owners)
+
+    def can_execute(self, table: ScanTable) -> bool:
+        """Return True; see `KeyStatement`."""
+        return True
 
     def execute(self, table: ScanTable, run: list[Operation], results: ResultBuilder) -> int | None:
         """Return the number of stored rows changed; or None, having changed none, if a cycle is needed."""

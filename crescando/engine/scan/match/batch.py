@@ -21,7 +21,7 @@ from crescando.engine.scan.match import query_sets
 from crescando.engine.scan.match.bitmaps import OPERATIONS_MAX, Bitmaps
 from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, ComparisonTable
 from crescando.engine.scan.match.group import ShapeGroup, index_groups
-from crescando.engine.scan.match.keys import Located, locate_group
+from crescando.engine.scan.match.keys import Located, locate_group, look_up_group
 from crescando.engine.scan.match.matcher import (
     POINT_BLOCK_ROWS,
     WIDE_BLOCK_ROWS,
@@ -55,7 +55,7 @@ class BatchMatcher:
     Attributes
     ----------
     located : dict
-        By group, the rows that have its primary keys.
+        By group, the rows that have its primary keys, or that an index has found.
     unfiltered : list of int
         The groups that aggregate or limit all rows, and so can consume blocks instead of pairs.
     is_write : ndarray of bool, shape (n_operations,), or None
@@ -130,7 +130,10 @@ class BatchMatcher:
     def _route(self, index: int, group: ShapeGroup, is_read_only: bool) -> None:
         """Assign a group to key lookups, the query sets, its own matcher or the comparison table."""
         plan = group.plan
-        located = locate_group(self._table, group) if plan.fixes_key else None
+        if plan.fixes_key:
+            located = locate_group(self._table, group)
+        else:
+            located = look_up_group(self._table, group, len(group.members) / self._n_operations)
         if located is not None:
             self.located[index] = located
             if is_read_only:

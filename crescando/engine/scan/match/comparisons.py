@@ -30,7 +30,7 @@ from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.index import CHUNK_PAIRS, Pairs
 from crescando.engine.scan.match.join import ColumnIndex, bounds_of, index_column, value_keys
-from crescando.engine.scan.match.keys import compare_physically
+from crescando.engine.scan.match.keys import compare_physically, exact_interval
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
@@ -233,7 +233,7 @@ def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tup
     kind, dictionary = table.types[access.column], table.dictionaries.get(access.column)
     if len(uses) == 1 and uses[0][1].n == 1 and dictionary is None and _are_exact(kind, access.comparisons):
         given = [uses[0][1].items(parameter.index)[0] for _, parameter in access.comparisons]
-        first, last = _exact_interval(kind, access.comparisons, given)
+        first, last = exact_interval(kind, access.comparisons, given)
         return [first], [last]
     lists: list[list[Any]] = [[] for _ in access.comparisons]
     for each, constants in uses:
@@ -255,7 +255,7 @@ def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tup
     if _are_keys(kind, comparisons) and None not in lists[0] and None not in lists[-1]:
         return lists[0], lists[-1]
     if len(lists[0]) <= _FEW_CONSTANTS and dictionary is None and _are_exact(kind, comparisons):
-        bounds = [_exact_interval(kind, comparisons, each) for each in zip(*lists, strict=True)]
+        bounds = [exact_interval(kind, comparisons, each) for each in zip(*lists, strict=True)]
         return [each[0] for each in bounds], [each[1] for each in bounds]
     low, high, _ = bounds_of(comparisons, kind, dictionary, Constants([list(zip(*lists, strict=True))]))
     return low.tolist(), high.tolist()
@@ -263,23 +263,6 @@ def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tup
 
 def _are_exact(kind: DataType, comparisons: tuple[tuple[str, Parameter], ...]) -> bool:
     return not (kind.is_float or any(parameter.type.is_float for _, parameter in comparisons))
-
-
-def _exact_interval(
-    kind: DataType, comparisons: tuple[tuple[str, Parameter], ...], constants: Sequence[int | None]
-) -> tuple[int, int]:
-    """Like `bounds_of` for one operation, without NumPy's cost per call."""
-    low, high = -(1 << 63), (1 << 63) - 1
-    for (op, parameter), constant in zip(comparisons, constants, strict=True):
-        if constant is None:
-            return 1, 0
-        below, rest = divmod(constant * 10**kind.scale, 10**parameter.type.scale)
-        above = below + bool(rest)
-        if op in ("=", ">=", ">"):
-            low = max(low, below + 1 if op == ">" else above)
-        if op in ("=", "<=", "<"):
-            high = min(high, above - 1 if op == "<" else below)
-    return (low, high) if low <= high else (1, 0)
 
 
 @lru_cache(maxsize=256)

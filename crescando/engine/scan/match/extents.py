@@ -48,6 +48,7 @@ class ZoneMap:
                 if n_rows := segment.n_rows:
                     own = self._zones[segment] = slice(n_zones, n_zones - (-n_rows // zones.ZONE_ROWS))
                     self.n_stored, n_zones = self.n_stored + n_rows, own.stop
+        self.n_zones = n_zones
 
     def bounds(self, column: int) -> I64:
         """Return the lows and the highs of a column."""
@@ -231,15 +232,17 @@ class BatchExtents:
         self._parameters: dict[int, Sequence[tuple[Any, ...]]] = {}
         for index, group in enumerate(groups):
             if (
-                not group.plan.fixes_key
+                not (group.plan.fixes_key or index in located)
                 and (found := zone_map.select(group.plan, group.constants)) is not None
             ):
                 self._selected[index] = found
         self.differ = bool(self._selected) and n_operations > 1
         """Whether a block may have zones that only some operations need."""
         self._needed: Mask | None = None
-        if self._selected and len(self._selected) + len(located) == len(groups):
-            needed = self._needed = np.logical_or.reduce(np.concatenate(list(self._selected.values())))
+        is_looked_up = any(groups[index].lookup is not None for index in located)
+        if (self._selected or is_looked_up) and len(self._selected) + len(located) == len(groups):
+            none = np.zeros((1, zone_map.n_zones), np.bool_)
+            needed = self._needed = np.logical_or.reduce(np.concatenate([none, *self._selected.values()]))
             for each in located.values():
                 for segment, (rows, _) in each.pairs.items():
                     zone_map.include(needed, segment, rows)

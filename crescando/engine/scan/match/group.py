@@ -7,6 +7,7 @@ within its group. `ShapeGroup.order` maps the second to the first, and is ascend
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,6 +21,9 @@ from crescando.engine.scan.match.pruning import write_scopes
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, KeyRange, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.lookups.search import Lookup
 
 U64 = NDArray[np.uint64]
 
@@ -94,6 +98,8 @@ class ShapeGroup:
     plan: ShapePlan
     members: OperationArrays
     constants: Constants
+    lookup: Lookup | None = None
+    """Set if indexes may find its rows."""
     every: I64 = field(init=False)
 
     def __post_init__(self) -> None:
@@ -107,7 +113,7 @@ class ShapeGroup:
     def keep(self, kept: Mask) -> ShapeGroup:
         """Return a group of some members."""
         members = self.members.keep(kept)
-        return ShapeGroup(self.plan, members, Constants(members.parameters))
+        return ShapeGroup(self.plan, members, Constants(members.parameters), self.lookup)
 
 
 def index_groups(groups: Sequence[ShapeGroup], n_operations: int) -> tuple[I64, I64]:

@@ -1,4 +1,4 @@
-"""Find rows by primary key through each segment's hash index (its *locator*), without a scan.
+"""Find the rows of a cycle without a scan: by primary key through each segment's *locator*, or by `lookups`.
 
 `BatchMatcher` and `write.inserts` use it unless a scan is cheaper for that many keys (`is_worth_locating`).
 
@@ -29,6 +29,9 @@ _LISTED_KEYS_MAX = 1 << 12
 
 ROWS_PER_KEY = 256
 """Looking up one key in one segment costs about as much as scanning this many rows."""
+
+_SEARCHED_OPERATIONS, _MATCHES_MAX = 32, 1 << 11
+"""So many operations share a search of indexes, and a limit on their matches."""
 
 _NONE: I64 = np.zeros(0, np.int64)
 
@@ -73,6 +76,23 @@ def compare_physically(left: DataType, right: DataType) -> bool:
     return not (left.is_float or right.is_float) and left.scale == right.scale
 
 
+def exact_interval(
+    kind: DataType, comparisons: tuple[tuple[str, Parameter], ...], constants: Sequence[int | None]
+) -> tuple[int, int]:
+    """Like `join.bounds_of` for one operation, without NumPy's cost per call."""
+    low, high = -(1 << 63), (1 << 63) - 1
+    for (op, parameter), constant in zip(comparisons, constants, strict=True):
+        if constant is None:
+            return 1, 0
+        below, rest = divmod(constant * 10**kind.scale, 10**parameter.type.scale)
+        above = below + bool(rest)
+        if op in ("=", ">=", ">"):
+            low = max(low, below + 1 if op == ">" else above)
+        if op in ("=", "<=", "<"):
+            high = min(high, above - 1 if op == "<" else below)
+    return (low, high) if low <= high else (1, 0)
+
+
 def is_worth_locating(table: ScanTable, n_keys: int) -> bool:
     """Whether looking up so many keys is cheaper than a scan."""
     return n_keys <= FEW_KEYS or n_keys * ROWS_PER_KEY * sum(map(len, table.segments)) <= table.n_stored
@@ -89,18 +109,40 @@ def locate(table: ScanTable, words: Sequence[I64]) -> dict[Segment, tuple[I64, I
         or any(table.types[x].is_float for x in key_ids)
     ):
         return find_keys(segments, key_ids, words)
-    found = RowReader(table, key_ids, ()).read(
-        table, segments, [*zip(*[x.tolist() for x in words], strict=True)]
-    )
+    found = RowReader(table, ()).read(table, segments, [*zip(*[x.tolist() for x in words], strict=True)])
     assert found is not None
-    places, pairs = np.array(found[0], np.int64), {}
-    order = places.argsort(kind="stable")
+    return _by_segment(segments, np.array(found[0], np.int64))
+
+
+def _by_segment(segments: list[Segment], places: I64) -> dict[Segment, tuple[I64, I64]]:
+    """Return the ascending rows of each segment, and the indices of their places."""
+    order, pairs = places.argsort(kind="stable"), {}
     places = places[order]
     starts = places.searchsorted(np.arange(len(segments) + 1) << ROW_BITS).tolist()
     for segment, start, stop in zip(segments, starts, starts[1:], strict=False):
         if start < stop:
             pairs[segment] = places[start:stop] & ROW_MASK, order[start:stop]
     return pairs
+
+
+def look_up_group(table: ScanTable, group: ShapeGroup, share: float) -> Located | None:
+    """Return the rows that indexes find for a group, which is a `share` of its cycle; None for a scan."""
+    lookup, n_operations = group.lookup, len(group.members)
+    if lookup is None or not is_worth_locating(table, n_operations):
+        return None
+    segments, operations = [*table.all_segments()], group.members.rows()
+    counts, places = list[int](), list[int]()
+    for start in range(0, n_operations, _SEARCHED_OPERATIONS):
+        part = operations[start : start + _SEARCHED_OPERATIONS]
+        # The first part that fails ends the search, so it stands for all the later ones.
+        own_share = share * (n_operations - start if not lookup.is_served else len(part)) / n_operations
+        if (found := lookup.find(table, segments, part, _MATCHES_MAX, share=own_share)) is None:
+            return None
+        counts += found.counts
+        places += found.places
+    owners = np.arange(n_operations).repeat(counts)
+    pairs = _by_segment(segments, np.array(places, np.int64))
+    return Located({each: (rows, owners[x]) for each, (rows, x) in pairs.items()}, lookup.conditions.rest)
 
 
 def locate_group(table: ScanTable, group: ShapeGroup) -> Located | None:

@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 
 from crescando.compute import kernels
+from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions.values import Value, new_dictionary
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.owned_ranges import WHOLE, coverage
@@ -76,6 +77,8 @@ class _Input(msgspec.Struct):
     relation: Relation
     source: StoredTable | HeldGroups | HeldRows
     tests: list[Slots] = msgspec.field(default_factory=list)
+    required_keys: list[tuple[int, Callable[[Binding], I64]]] = msgspec.field(default_factory=list)
+    """Columns of a stored source, with the only keys for which its joins keep a row."""
 
     def keep(self, conjuncts: Iterable[Term | None]) -> None:
         self.translator.keep([each for each in conjuncts if each is not None])
@@ -261,6 +264,7 @@ class Compiler:
             if number == rows.relation.number:
                 keys = partial(scanned.found, index, rows.translator.column(term))
                 rows.tests.append(own.key_test(column, keys))
+                rows.required_keys.append((column, keys))
 
     def _group(self, grouped: Grouped, restriction: _Restriction | None) -> HeldGroups:
         rows, held = self._scan(grouped.relation, restriction), HeldGroups()
@@ -320,6 +324,8 @@ class Compiler:
         code = rows.translator.assembler.assemble(
             Slots(ops.FIXED_SLOTS, head), rows.tests, rows.relation.table
         )
+        if isinstance(source, StoredTable) and not self._sample.members:
+            code.choose = partial(self._filters[rows.relation.number].chosen_zones, joins=rows.required_keys)
         self._stages.append(ScanStage(code, rows.relation.number, isinstance(source, StoredTable)))
         self._n_bytes += code.n_bytes
         return code

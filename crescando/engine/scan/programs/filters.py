@@ -29,15 +29,18 @@ from crescando.engine.scan.programs.intervals import (
     listed_keys,
 )
 from crescando.engine.scan.programs.teams import variants_of
+from crescando.engine.storage import index_keeper
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 if TYPE_CHECKING:
     from crescando.compute.expressions.evaluate import satisfied
     from crescando.compute.expressions.frame import RowFrame
+    from crescando.engine.scan.programs.narrowing import Narrowing
 else:
     lazy_import(globals(), "crescando.compute.expressions.evaluate", "satisfied")
     lazy_import(globals(), "crescando.compute.expressions.frame", "RowFrame")
+    lazy_import(globals(), "crescando.engine.scan.programs.narrowing", "Narrowing")
 
 IMPLIED_ROWS_MIN = 1 << 18
 """Deriving an interval from a function of a column costs about as much as scanning this many rows."""
@@ -71,10 +74,12 @@ class RangeTest(NamedTuple):
 class TableFilter:
     """The predicate of a table as tests, and the conjuncts that are left, in its own column ids.
 
-    `key` names the state of the table.
+    `key` names the state of the table. `plan` may have the order and the limit of the whole read.
     """
 
     def __init__(self, key: int, table: ScanTable, plan: ShapePlan | None) -> None:
+        self._plan = plan
+        self._narrowing: Narrowing | None = None
         self.key, self._indexes = key, descriptor_indexes(table.types)
         self._columns = {index: column for column, index in self._indexes.items()}
         self._tests: list[Slots] = []
@@ -155,6 +160,17 @@ class TableFilter:
             return index, low, high, binding.states[key].zones(column), members, 0, 0, 0
 
         return Slots(ops.TEST_WORDS, bind)
+
+    def chosen_zones(self, binding: Binding, joins: list[tuple[int, Callable[[Binding], I64]]]) -> I64 | None:
+        """See `Narrowing.zones`."""
+        state = binding.states[self.key]
+        if state.n_rows < index_keeper.INDEXED_ROWS_MIN or state.table.keeper is None:
+            return None
+        if self._narrowing is None:
+            self._narrowing = Narrowing(
+                self.key, state.table.schema, self._plan, is_ordered=not binding.is_join
+            )
+        return self._narrowing.zones(binding, joins)
 
     def _alternatives(self, conjunct: Term) -> list[Slots]:
         """Return a test for each argument of an OR, if all of them have one."""

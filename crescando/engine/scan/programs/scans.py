@@ -76,6 +76,8 @@ class Code(msgspec.Struct, eq=False):
     output: ScanOutput
     merging: Code | None = None
     """The code that merges the groups of its parts, once that is needed."""
+    choose: Callable[[Binding], I64 | None] | None = None
+    """Returns the only zones that an execution must visit, if indexes know them."""
 
     @property
     def n_bytes(self) -> int:
@@ -111,7 +113,9 @@ class ProgramScan:
     )
 
     def __init__(self, code: Code, binding: Binding, arguments: I64 | None = None) -> None:
+        chosen = None
         if arguments is None:
+            chosen = None if code.choose is None else code.choose(binding)
             words: list[int] = []
             for each in code.slots:
                 words += each.bind(binding)
@@ -120,7 +124,7 @@ class ProgramScan:
         self.parts: list[ProgramScan] = []
         self.is_part = False
         self.error: Exception | None = None
-        self._chosen: I64 | None = None
+        self._chosen = chosen
         self._grown: dict[int, I64] = {}
         if is_large := code.n_words > _FRAME_WORDS_MAX:
             binding.charge(8 * code.n_words)
@@ -128,6 +132,13 @@ class ProgramScan:
             binding.resources.buffers.take(code.n_words) if is_large else np.empty(code.n_words, np.int64)
         )
         self.address: int = kernels.selected(start)(self.frame, code.template, arguments)
+        if chosen is not None:  # It is already in its first zone, which needs no test.
+            self.frame[ops.CHOSEN] = chosen.ctypes.data
+
+    @property
+    def has_chosen_zones(self) -> bool:
+        """Whether it visits only the zones of a bitmap."""
+        return self._chosen is not None
 
     def twin(self) -> ProgramScan:
         """Return a new scan with the same arguments."""

@@ -94,7 +94,7 @@ class TableState(TableSnapshot):
         self._depths = depths
         self._zones: dict[int, int] = {}
         self._held: list[Any] = []
-        words = [len(self.segments), 0]
+        words, handles = [len(self.segments), 0], []
         for segments in live.segments:
             for segment in segments:
                 if not segment.n_rows:
@@ -104,9 +104,10 @@ class TableState(TableSnapshot):
                 described = segment.descriptor.words.tolist()
                 described[CAPACITY], words[1] = segment.n_rows, len(described)
                 words += described
-                self._held += (segment.descriptor.handle,)
+                handles += ((segment.descriptor.handle, segment.n_rows, True),)
                 self.nullable |= segment.valid.keys()
                 self.n_rows += segment.n_rows
+        self.table.handles = dict(zip(self.segments, handles, strict=True))
         if not self.segments:
             words += _null_segment(len(live.types) + 1)  # The last can be the ring position.
         self._restricted: dict[Scope, int] = {}

@@ -66,7 +66,8 @@ class _TooManyGroupsError(Exception):
 def refreshed(reusable: ReusableScan, kept: KeptResults, binding: Binding) -> Steps[ProgramScan]:
     """Return a scan with the groups of all its rows."""
     scan, refresh = ProgramScan(reusable.code, binding), None
-    if binding.may_reuse and not reusable.is_short and stored_zones.ZONE_ROWS == ops.ZONE_ROWS:
+    is_short = reusable.is_short or scan.has_chosen_zones
+    if binding.may_reuse and not is_short and stored_zones.ZONE_ROWS == ops.ZONE_ROWS:
         refresh = Refresh(reusable, kept, scan)
         if (found := (yield from refresh.run())) is not None:
             reusable.is_short = False

@@ -1,0 +1,93 @@
+"""What an index maps to rows: the order keys or codes of a column, or the results of a function of it."""
+
+from collections.abc import Hashable
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.compute.columns.sequential_codes import SequentialCodes
+from crescando.compute.columns.sort_keys import I64, order_keys
+from crescando.compute.expressions.constants import Constants
+from crescando.compute.expressions.evaluate import evaluate
+from crescando.compute.expressions.frame import RowFrame, Selection
+from crescando.compute.expressions.fused import Evaluator
+from crescando.compute.expressions.row_hash import hash_row, hash_rows
+from crescando.compute.functions.vectors import interpreted
+from crescando.compute.guard import GUARD, call_with
+from crescando.compute.statement.shape import Apply
+from crescando.engine.plan import calls_in
+from crescando.engine.storage.segment import Block, Segment
+from crescando.engine.storage.segment_set import SegmentSet
+
+STEP_ROWS, COMPUTED_STEP_ROWS, INTERPRETED_STEP_ROWS, STEP_BYTES = 1 << 17, 1 << 14, 1 << 10, 1 << 20
+"""The most rows, and string bytes, whose keys take a few milliseconds."""
+
+_HASH_SHIFT = 21
+"""The hash of a string is shortened so that `indexes.sort_run` needs one pass."""
+
+_NO_ROWS: I64 = np.zeros(0, np.int64)
+
+
+class FailingKeyError(Exception):
+    """The function fails on a live row, which a lookup must report and an index would hide."""
+
+
+class RowKeys(NamedTuple):
+    """The live rows among some: those that have keys, their keys, and those with NULL."""
+
+    keyed: I64
+    keys: I64
+    nulls: I64
+
+
+class IndexKey(NamedTuple):
+    """A `column`, or a `function` of it with the `parameters` of some operation.
+
+    Equal keys have the same `name`, which is the id of a plain column.
+    """
+
+    name: Hashable
+    column: int
+    function: Apply | None = None
+    parameters: tuple[Any, ...] = ()
+
+    def step_rows(self, table: SegmentSet) -> int:
+        """Return how many rows to pass to `read` at a time."""
+        if self.function is None:
+            return STEP_ROWS
+        n_rows = (
+            INTERPRETED_STEP_ROWS if any(map(interpreted, calls_in([self.function]))) else COMPUTED_STEP_ROWS
+        )
+        longest = table.dictionaries[self.column].longest if self.column in table.dictionaries else 0
+        return max(min(n_rows, STEP_BYTES // (longest + 1)), 1)
+
+    def needs_index(self, segment: Segment) -> bool:
+        """Return False for sequential codes, which are in order already."""
+        return self.function is not None or not isinstance(segment.data[self.column], SequentialCodes)
+
+    def read(self, table: SegmentSet, segment: Segment, rows: I64) -> RowKeys:
+        """Return the keys of some rows, or raise `FailingKeyError`."""
+        if segment.alive is not None:
+            rows = rows[segment.alive[rows]]
+        if not len(rows):
+            return RowKeys(rows, rows, rows)
+        source = Selection(Block(segment, 0, segment.n_rows, table.types, table.dictionaries), rows)
+        if self.function is None:
+            value = source.column(self.column)
+            keys = order_keys(value.data)
+        else:
+            frame = RowFrame(source, Constants([[self.parameters]]), None, 0, Evaluator())
+            with np.errstate(all="ignore"):
+                # The work is bounded, and no read should fail or wait because it has caused it.
+                value = call_with(GUARD, None, evaluate, self.function, frame).broadcast(len(rows))
+            if value.error is not None and value.error.any():
+                raise FailingKeyError
+            keys = hash_rows([value]).data >> _HASH_SHIFT if value.type.is_textual else order_keys(value.data)
+        if value.valid is None:
+            return RowKeys(rows, keys, _NO_ROWS)
+        return RowKeys(rows[value.valid], keys[value.valid], rows[~value.valid])
+
+
+def key_of_result(value: Any) -> int:
+    """Return the key of a function's physical result, which must not be NULL or a float."""
+    return hash_row(value) >> _HASH_SHIFT if isinstance(value, (str, bytes)) else int(value)
