@@ -43,6 +43,12 @@ BRANCH_TESTS := tests/query/writes tests/query/ddl tests/client/transactions tes
 	$(patsubst %,tests/query/test_%.py,atomic joined_writes lengths statements) \
 	$(patsubst %,tests/cluster/test_%.py,alteration feeds) $(call SERVER_TESTS,ddl_rollback ddl_transactions writes)
 
+INDEX_SAMPLE := tests/query/test_joined_writes.py tests/client/transactions/constraints/test_enforcement.py
+INDEX_TESTS := tests/engine/test_differential.py tests/engine/test_semantics.py tests/engine/test_transactions.py \
+	tests/query/test_composed.py tests/query/writes tests/client/transactions \
+	$(patsubst %,tests/query/test_%.py,atomic joined_writes statements unique_conflicts) \
+	$(call SERVER_TESTS,constraints everyday locked_rows locks query_forms ties writes)
+
 # A benchmark is a module or package of benchmarks/ that runs as a program.
 BENCHMARKS = $(sort $(patsubst benchmarks/%/__main__.py,%,$(wildcard benchmarks/*/__main__.py)) \
 	$(patsubst benchmarks/%.py,%,$(shell grep -l '^if __name__' benchmarks/*.py)))
@@ -91,13 +97,14 @@ test-rest: kernels ## Run the other tests; CI runs both targets
 	$(PYTEST) -p tests.thresholds $(SQL_SAMPLE)
 	$(PYTEST) -p tests.placements --placement=tenant $(PLACEMENT_SAMPLE)
 	$(PYTEST) -p tests.branches $(BRANCH_SAMPLE)
+	$(PYTEST) -p tests.indexing --drop-indexes $(INDEX_SAMPLE)
 	CRESCANDO_TEST_PROCESSES=1 $(PYTEST) $(call SERVER_TESTS,drivers)
 	@# Many of these tests wait for other processes, so a third worker keeps both cores busy.
 	$(PYTEST) -n 3 $(addprefix --ignore ,$(FIRST_TIER))
 
-test-full: $(DBT) ## Run both with all seeds and cases, then the next seven targets
+test-full: $(DBT) ## Run both with all seeds and cases, then the next eight targets
 	CRESCANDO_TEST_FULL=1 CRESCANDO_DBT=$(abspath $(DBT)) $(MAKE) test test-rest
-	$(MAKE) test-thresholds test-pages test-branches test-placements test-processes test-sqlalchemy test-spark-versions
+	$(MAKE) test-thresholds test-pages test-branches test-indexes test-placements test-processes test-sqlalchemy test-spark-versions
 
 test-thresholds: kernels ## Run the SQL tests with thresholds that give small tables the paths of large ones
 	$(PYTEST) -p tests.thresholds $(SQL_TESTS)
@@ -108,6 +115,10 @@ test-pages: kernels ## Run the SQL tests with pages so small that every result i
 test-branches: kernels ## Run the tests of writes with every update prepared on a branch, and with branches lost at random
 	$(PYTEST) -p tests.branches $(BRANCH_TESTS)
 	$(PYTEST) -p tests.branches --drop-branches $(BRANCH_TESTS)
+
+test-indexes: kernels ## Run the tests of queries, writes and locks with every possible index, and with indexes lost at random
+	$(PYTEST) -p tests.indexing $(INDEX_TESTS)
+	$(PYTEST) -p tests.indexing --drop-indexes $(INDEX_TESTS)
 
 test-placements: kernels ## Run the tests of writes with reference tables, and partitioned outside the primary key
 	$(PYTEST) -p tests.placements --placement=reference $(PLACEMENT_TESTS)

@@ -142,8 +142,7 @@ class IndexKeeper:
                 self._accounts.pop(name, None)
                 self._waiting.pop(account, None)
 
-    def account(self, table: int, key: IndexKey) -> Account:
-        """Return the account of a key, which may be new."""
+    def _account(self, table: int, key: IndexKey) -> Account:
         if (found := self._accounts.get((table, key.name))) is None:
             if len(self._accounts) >= ACCOUNTS_MAX:
                 oldest = min(list(self._accounts.values()), key=attrgetter("is_kept", "used_at"))
@@ -151,19 +150,19 @@ class IndexKeeper:
             found = self._accounts[table, key.name] = Account(table, key, self._now, self._now)
         return found
 
-    def share(self, account: Account, table: SegmentSet, low: I64, high: I64) -> float:
+    def share(self, table_id: int, table: SegmentSet, key: IndexKey, low: I64, high: I64) -> float:
         """Estimate the share of the rows with keys in some closed intervals. A single hit counts as none."""
-        n_rows = table.n_stored
+        account, n_rows = self._account(table_id, key), table.n_stored
         if account.sample is None or not account.n_rows // 2 <= n_rows <= 2 * account.n_rows:
             _take_sample(account, table)
         assert account.sample is not None
         counts = account.sample.searchsorted(high, "right") - account.sample.searchsorted(low)
         return max(int(counts.clip(0).sum()) - 1, 0) / account.n_sampled
 
-    def on_served(self, table: int, name: Hashable, n_saved: float) -> None:
+    def on_served(self, table_id: int, key: IndexKey, n_saved: float) -> None:
         """Record that an index has saved the scan of some rows."""
         self._now = now = self._now + 1
-        if (account := self._accounts.get((table, name))) is not None and account.is_kept:
+        if (account := self._accounts.get((table_id, key.name))) is not None and account.is_kept:
             account.balance = min(account.balance + n_saved, BUILDS_SAVED_MAX * account.cost)
             account.used_at, account.n_failures = now, 0
             self.n_lookups += 1
@@ -172,16 +171,18 @@ class IndexKeeper:
                 if each.is_kept and each.used_at < now - IDLE_LOOKUPS:
                     self._give_up(each)
 
-    def on_failed(self, table: int, name: Hashable) -> None:
+    def on_failed(self, table_id: int, key: IndexKey) -> None:
         """Record that an index has proposed too many rows."""
-        if (account := self._accounts.get((table, name))) is not None and account.is_kept:
+        if (account := self._accounts.get((table_id, key.name))) is not None and account.is_kept:
             account.n_failures += 1
             if account.n_failures >= FAILURES_MAX:
                 self._give_up(account)
 
-    def on_scanned(self, account: Account, table: SegmentSet, n_rows: float, *, is_declared: bool) -> None:
+    def on_scanned(
+        self, table_id: int, table: SegmentSet, key: IndexKey, n_rows: float, *, is_declared: bool
+    ) -> None:
         """Record a scan of some rows that an index would have saved."""
-        key, self._now = account.key, self._now + 1
+        account, self._now = self._account(table_id, key), self._now + 1
         account.used_at = self._now
         if account.is_due:
             self._request(account)  # The end of a round of upkeep can swallow a request.
@@ -200,14 +201,14 @@ class IndexKeeper:
         """Let the indexes of some segments catch up, and return False if the key has none."""
         if not any(key.name in each.indexes for each in segments):
             return False
-        account = self.account(table_id, key)
+        account = self._account(table_id, key)
         for segment in segments:
             index = segment.indexes.get(key.name)
             if index is not None or key.needs_index(segment):
                 _catch_up_or_drop(table, segment, key)
             if index is not None and account.is_kept and index_builds.is_overgrown(index):
                 self._request(account)
-        if account.is_kept and table is not self.tables.get(table_id):
+        if account.is_kept and table is not self.tables.get(account.table):
             self._request(account)  # Otherwise every snapshot would repeat this work.
         return True
 

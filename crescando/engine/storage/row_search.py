@@ -32,6 +32,9 @@ _NO_INDEX = (0,)
 type Operation = Sequence[Any]
 """The number of wanted rows, followed by the values of each test."""
 
+type Limits = tuple[int, int, int]
+"""The most matches of a search, and its most nanoseconds for scans of segments and for candidates."""
+
 
 class Test(NamedTuple):
     """A test of a column, with a kind of `kernels.lookups`."""
@@ -47,15 +50,7 @@ class SortKey(NamedTuple):
     flags: int
 
 
-class Limits(NamedTuple):
-    """The most matches of a search, and its most time for scans of segments and for tests of candidates."""
-
-    n_rows: int
-    scan_ns: int
-    candidate_ns: int
-
-
-class Matches(NamedTuple):
+class Matches(msgspec.Struct, array_like=True, gc=False):
     """The `places` and outputs of the matches, and their `counts` by operation, unless it has a `status`.
 
     `n_scanned` is the number of rows that were scanned for lack of an index.
@@ -63,9 +58,9 @@ class Matches(NamedTuple):
 
     status: int
     n_scanned: int = 0
-    counts: list[int] = []  # noqa: RUF012  # A failure's lists are never changed.
-    places: list[int] = []  # noqa: RUF012
-    rows: list[Values] = []  # noqa: RUF012
+    counts: list[int] = msgspec.field(default_factory=list)
+    places: list[int] = msgspec.field(default_factory=list)
+    rows: list[Values] = msgspec.field(default_factory=list)
 
 
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(Matches).decode
@@ -141,7 +136,7 @@ class RowSearch(ColumnAccess):
         operations: Sequence[Operation],
         limits: Limits,
     ) -> Matches:
-        lead, n_scanned = self._tests[0], 0
+        lead, n_scanned, (n_matches_max, scan_ns, _) = self._tests[0], 0, limits
         if lead.kind == ANY:
             return Matches(TOO_MUCH)
         for segment in segments:
@@ -152,7 +147,7 @@ class RowSearch(ColumnAccess):
                 n_scanned += segment.n_rows * (not isinstance(segment.data[lead.column], SequentialCodes))
             elif segment.n_rows > self._n_behind_max:
                 return Matches(UNINDEXED)
-        if _PLAIN_ROW_NS * n_scanned * len(operations) > limits.scan_ns:
+        if _PLAIN_ROW_NS * n_scanned * len(operations) > scan_ns:
             return Matches(UNINDEXED)
         counts, places = list[int](), list[int]()
         for _, *values in operations:
@@ -160,7 +155,7 @@ class RowSearch(ColumnAccess):
             n_before = len(places)
             for number, segment in enumerate(segments if all(map(len, keys)) else ()):
                 rows = self._passing(segment, self._candidates(segment, name, keys[0]), keys)
-                if len(places) + len(rows) > limits.n_rows:
+                if len(places) + len(rows) > n_matches_max:
                     return Matches(TOO_MUCH)
                 places += (number << ROW_BITS | rows).tolist()
             counts.append(len(places) - n_before)

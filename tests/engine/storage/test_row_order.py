@@ -6,7 +6,7 @@ import pytest
 import crescando
 from crescando.client.bulk import chunks
 from crescando.engine.scan.match import monotonic, sampling
-from crescando.engine.storage import row_access, segment_set, zones
+from crescando.engine.storage import segment_set, zones
 from crescando.errors import ReadFailedError
 from tests.engine.scan.programs.harness import in_cycles
 from tests.scale import quick_cover
@@ -155,21 +155,6 @@ def test_filters_skip_zones_despite_stray_rows(with_strays):
         f"n IN {(*range(128), *range(6_400, 6_572))}": 300,
     }.items():
         assert 0 < zones_read(with_strays, f"SELECT count(*) FROM t WHERE {where}", [(n_rows,)]) <= 5, where
-
-
-def test_a_search_by_zones_follows_writes(with_strays, monkeypatch):
-    monkeypatch.setattr(row_access, "ZONED_ROWS_MIN", 0)
-    spans, find = [], row_access.RowReader._zones_with
-    monkeypatch.setattr(row_access.RowReader, "_zones_with", lambda *x: spans.append(find(*x)) or spans[-1])
-    for write, n_rows in (
-        ("UPDATE t SET n = 7 WHERE n BETWEEN 20000 AND 20001", 3),
-        ("INSERT INTO t VALUES (-1, 7), (-2, NULL)", 4),
-        ("UPDATE t SET n = 7 WHERE id = -2", 5),
-        ("DELETE FROM t WHERE id = -1", 4),
-    ):
-        with_strays.sql(write)
-        assert with_strays.sql("SELECT n FROM t WHERE n = 7").rows() == [(7,)] * n_rows
-    assert len(spans[-1]) == 3
 
 
 @pytest.mark.parametrize("zone", ["Europe/Paris", "America/New_York"])

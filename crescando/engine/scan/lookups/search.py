@@ -7,7 +7,7 @@ Benchmark for the thresholds: ``bench-lookups``.
 """
 
 from collections.abc import Sequence
-from functools import partial
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -20,7 +20,7 @@ from crescando.engine.storage import index_keeper
 from crescando.engine.storage.index_keeper import IndexKeeper
 from crescando.engine.storage.index_keys import IndexKey
 from crescando.engine.storage.row_access import STRING_BYTES_MAX, Values, codes_of
-from crescando.engine.storage.row_search import Limits, Matches, RowSearch
+from crescando.engine.storage.row_search import Matches, RowSearch
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
@@ -31,8 +31,8 @@ LISTED_MAX = 1 << 10
 LEAD_SHARE_MAX = 1 / 64
 """A lead may select at most this share of the rows, since a candidate costs far more than a scanned row."""
 
-CANDIDATE_NS_MIN, CANDIDATE_NS_MAX, CANDIDATE_NS_PER_ROW = 100_000, 2_000_000, 1 / 4
-"""A search may spend a part of the time of a scan on candidates. It holds the interpreter lock."""
+CANDIDATE_NS, ROWS_PER_CANDIDATE_NS, CANDIDATE_NS_MAX = 100_000, 4, 2_000_000
+"""A search may spend some time on candidates, and a part of that of a scan. It holds the interpreter lock."""
 
 BRIEF_SEARCH_NS = 30_000
 """The time that a lookup may spend on scans, if its executor could share one with other operations."""
@@ -47,13 +47,18 @@ _ATTEMPT_SHARE = 0.5
 
 _LACKS_INDEX = BEHIND, UNINDEXED
 
+_N_ROWS = attrgetter("n_rows")
+
 
 class _Lead(NamedTuple):
-    """The search that uses the index of the first of its `tests`."""
+    """The search that uses the index of the first of its `tests`. It has no fixed `key` for a function."""
 
     search: RowSearch
     tests: list[Condition]
+    key: IndexKey | None
     is_declared: bool
+    can_be_indexed: bool
+    can_scan: bool
 
 
 class Lookup:
@@ -98,30 +103,32 @@ class Lookup:
         if self._n_skipped > 0:
             self._n_skipped -= 1
             return None
-        n_rows, leads = sum([each.n_rows for each in segments]), self.conditions.leads
+        n_rows, leads = sum(map(_N_ROWS, segments)), self.conditions.leads
         keeper = table.keeper if n_rows >= index_keeper.INDEXED_ROWS_MIN else None
         if keeper is None and self._outputs is None:
             return None
-        candidate_ns = min(int(n_rows * CANDIDATE_NS_PER_ROW * len(operations)), CANDIDATE_NS_MAX)
-        limits, self.is_served = Limits(n_rows_max, scan_ns, max(candidate_ns, CANDIDATE_NS_MIN)), False
+        candidate_ns = CANDIDATE_NS + n_rows // ROWS_PER_CANDIDATE_NS
+        limits = n_rows_max, scan_ns, candidate_ns if candidate_ns < CANDIDATE_NS_MAX else CANDIDATE_NS_MAX
+        self.is_served = False
         for _ in leads:
             number = self._lead
-            lead = self._leads.get(number) or self._prepare(table, number)
-            has_index = keeper is not None and lead.tests[0].test.column >= 0
-            may_search = has_index or lead.tests[0].test.kind == POINTS
-            if may_search and (requests := self._requests(table, lead.tests, operations, n_wanted)):
-                key = lead.tests[0].key(operations[0])
-                find = partial(
-                    lead.search.find, table, segments, key.name, requests, limits, may_index=may_index
-                )
-                found, is_awaited = find(), False
+            lead = self._leads[number] if number in self._leads else self._prepare(table, number)
+            has_index = keeper is not None and lead.can_be_indexed
+            if (has_index or lead.can_scan) and (
+                requests := self._requests(table, lead, operations, n_wanted)
+            ):
+                key = lead.key or lead.tests[0].key(operations[0])
+                found = lead.search.find(table, segments, key.name, requests, limits, may_index=may_index)
+                is_awaited = False
                 if keeper is not None and has_index:
                     if found.status in _LACKS_INDEX and keeper.catch_up(
                         table.schema.id, table, segments, key
                     ):
-                        found = find()
+                        found = lead.search.find(
+                            table, segments, key.name, requests, limits, may_index=may_index
+                        )
                     is_awaited = _report(
-                        keeper, table, lead, operations[0], key, found, limits, n_rows, share
+                        keeper, table, lead, key, operations[0], found, n_rows, n_rows_max, share
                     )
                     self.is_served = not (found.status or is_awaited)
                 if is_awaited or not found.status:
@@ -144,19 +151,21 @@ class Lookup:
             self._string_bytes_max,
             as_codes=outputs is None,
         )
-        prepared = self._leads[number] = _Lead(search, tests, conditions.is_declared(lead))
+        (column, kind), key = lead.test, lead.key(()) if lead.function is None else None
+        prepared = _Lead(search, tests, key, conditions.is_declared(lead), column >= 0, kind == POINTS)
+        self._leads[number] = prepared
         return prepared
 
     def _requests(
-        self, table: ScanTable, tests: list[Condition], operations: Sequence[Values], n_wanted: int
+        self, table: ScanTable, lead: _Lead, operations: Sequence[Values], n_wanted: int
     ) -> list[list[Any]] | None:
         """Return the operations of a `RowSearch`, or None for long lists or differing functions."""
-        requests, lead = list[list[Any]](), tests[0]
-        if lead.function is not None and operations[1:] and len({lead.key(x).name for x in operations}) > 1:
+        if lead.key is None and operations[1:] and len({lead.tests[0].key(x).name for x in operations}) > 1:
             return None
+        requests: list[list[Any]] = []
         for parameters in operations:
             request: list[Any] = [n_wanted]
-            for (column, kind), values_of, _ in tests:
+            for (column, kind), values_of, _ in lead.tests:
                 if len(values := values_of(parameters)) > LISTED_MAX:
                     return None
                 is_coded = self._outputs is None and kind == POINTS
@@ -169,25 +178,26 @@ def _report(
     keeper: IndexKeeper,
     table: ScanTable,
     lead: _Lead,
-    parameters: Values,
     key: IndexKey,
+    parameters: Values,
     found: Matches,
-    limits: Limits,
     n_rows: int,
+    n_matches_max: int,
     share: float,
 ) -> bool:
     """Account for a search of `n_rows`, and return whether a missing index would have served it."""
-    table_id, n_scanned = table.schema.id, n_rows if found.status in _LACKS_INDEX else found.n_scanned
+    n_scanned = n_rows if found.status in _LACKS_INDEX else found.n_scanned
     is_awaited = n_scanned >= index_keeper.INDEXED_ROWS_MIN and (
-        not found.status or _is_selective(keeper, table, lead, parameters, limits.n_rows)
+        not found.status or _is_selective(keeper, table, lead, parameters, n_matches_max)
     )
     if is_awaited:
-        n_owed = _ATTEMPT_SHARE * share * n_scanned
-        keeper.on_scanned(keeper.account(table_id, key), table, n_owed, is_declared=lead.is_declared)
-    if not found.status:
-        keeper.on_served(table_id, key.name, share * (n_rows - n_scanned))
-    elif not is_awaited:
-        keeper.on_failed(table_id, key.name)
+        keeper.on_scanned(
+            table.schema.id, table, key, _ATTEMPT_SHARE * share * n_scanned, is_declared=lead.is_declared
+        )
+    elif not found.status:
+        keeper.on_served(table.schema.id, key, share * (n_rows - n_scanned))
+    else:
+        keeper.on_failed(table.schema.id, key)
     return is_awaited
 
 
@@ -195,14 +205,15 @@ def _is_selective(
     keeper: IndexKeeper, table: ScanTable, lead: _Lead, parameters: Values, n_rows_max: int
 ) -> bool:
     """Estimate whether the index of a lead would serve an operation, if its tests are independent."""
-    search, tests, _ = lead
+    search, tests = lead.search, lead.tests
     if search.follows_order:
         return True
     n_matches = float(table.n_stored)
     for each in tests:
         if each.test.kind != ANY and each.test.column >= 0:
-            account = keeper.account(table.schema.id, each.key(parameters))
-            share = keeper.share(account, table, *_intervals(table, each, parameters))
+            share = keeper.share(
+                table.schema.id, table, each.key(parameters), *_intervals(table, each, parameters)
+            )
             if each is tests[0] and share > LEAD_SHARE_MAX:
                 return False
             if (n_matches := n_matches * share) <= n_rows_max:

@@ -6,6 +6,7 @@ import pytest
 
 from crescando.compute.statement.shape import ColumnRef
 from crescando.engine.scan.match import batch, comparisons, group, pruning
+from crescando.engine.storage import index_keeper
 from crescando.schema import DataType
 from crescando.types import RING_MAX, KeyRange
 from tests.engine import differential
@@ -82,6 +83,7 @@ def test_a_write_passes_over_a_split_segment_once(monkeypatch, probes, source_ty
     """An eighth of the rows are live, so copying them pays from two probes per row."""
     if probes:
         monkeypatch.setattr(comparisons.ComparisonTable, "cost", lambda *_: probes)
+    monkeypatch.setattr(index_keeper, "INDEXED_ROWS_MIN", 1 << 20)
     n_rows, eighth = 8_000, RING_MAX // 8 + 1
     bench = Bench(table(("x", INT64), primary_key=()), block_rows=n_rows)
     bench.load(*((k * 7_919 % 4_000, 0) for k in range(n_rows)))
