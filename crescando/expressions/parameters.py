@@ -29,6 +29,7 @@ from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
     Constant,
+    StoredList,
     adapt,
     describe,
     normalise,
@@ -47,12 +48,6 @@ class Unbound:
 
 
 UNBOUND = Unbound()
-
-
-class StoredList(tuple[Any, ...]):
-    """An IN list of physical values that have the type of the tested operand, and so need no conversion."""
-
-    __slots__ = ()
 
 
 Value = Constant | Unbound

@@ -263,6 +263,9 @@ class Translator:
     def _cast(self, node: Node) -> Expr:
         return self.expression(node.this).engine_cast(node.args["to"].value)
 
+    def _lookup(self, node: Node) -> Expr:
+        return Call("lookup", tuple(map(self.expression, node.expressions)), node.value)
+
     def _function(self, node: Node) -> Expr:
         name = "date_part" if node.this == "extract" else node.this
         if name in AGGREGATES:
@@ -326,6 +329,7 @@ _HANDLERS: dict[str, Callable[[Translator, Node], Expr]] = {
     "neg": Translator._neg,
     "case": Translator._case,
     "cast": Translator._cast,
+    "lookup": Translator._lookup,
     "function": Translator._function,
     "routine": Translator._routine,
 }

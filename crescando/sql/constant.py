@@ -140,6 +140,12 @@ class _ShiftedTuple(tuple[Any, ...]):
     lower: int
 
 
+class StoredList(tuple[Any, ...]):
+    """A list parameter of physical values that already have its type, and so need no conversion."""
+
+    __slots__ = ()
+
+
 def with_elements(array: object, elements: Iterable[Constant]) -> tuple[Constant, ...]:
     """Return an array constant with the first subscript of `array`."""
     if not isinstance(array, (Shifted, _ShiftedTuple)):

@@ -23,6 +23,11 @@ def stored_columns(answer: Answer, start: int, stop: int | None) -> tuple[Column
     return block.slice(rows.start, rows.stop)
 
 
+def has_tuples(answer: Answer) -> bool:
+    """Return whether a result is held as tuples, so that `Answer.stored_rows` converts nothing."""
+    return type(answer._page.block) is TupleBlock
+
+
 def string_bytes_max(answer: Answer) -> int:
     """Return a bound on the stored size of a row's values of variable length."""
     return sum(int(each.strings.lengths.max(initial=0)) for each in answer._columns if each.type.is_textual)

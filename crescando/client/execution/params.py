@@ -6,6 +6,7 @@ from typing import Any
 from crescando.catalog.datatypes.array_literals import starting_at
 from crescando.expressions.binder.template import Params
 from crescando.expressions.parameters import by_key
+from crescando.sql.constant import StoredList
 
 
 def copied(params: Any) -> Params:
@@ -27,6 +28,6 @@ def detached(params: Any) -> Params:
 def _detached(value: Any) -> Any:
     if isinstance(value, (bytearray, memoryview)):
         return bytes(value)
-    if isinstance(value, (list, tuple, set)):
+    if isinstance(value, (list, tuple, set)) and type(value) is not StoredList:
         return starting_at(getattr(value, "lower", 1), map(_detached, value))
     return copy.deepcopy(value) if hasattr(value, "shape") else value

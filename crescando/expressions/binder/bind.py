@@ -31,6 +31,7 @@ from crescando.common.lazy import lazy_import
 from crescando.compute.columns.scaled import UNITS_MAX
 from crescando.compute.functions import FUNCTIONS, plugins
 from crescando.compute.statement.functions import (
+    LOOKUP,
     OPERATORS,
     TEMPORAL,
     common_type,
@@ -69,7 +70,6 @@ from crescando.expressions.parameters import (
     Convert,
     Rebind,
     Slot,
-    StoredList,
     Unbound,
     Value,
     exact_float,
@@ -90,6 +90,7 @@ from crescando.sql.constant import (
     AssumedUtc,
     Constant,
     Numeral,
+    StoredList,
     UuidString,
     adapt,
     conversion_hint,
@@ -286,6 +287,8 @@ class Binder:
                 return term
         elif isinstance(term, Apply):
             if returns_form(term.op, form) or (term.op == form.operator and len(term.args) == 1):
+                return term
+            if term.op == LOOKUP:  # The input function of the column's type has read its values.
                 return term
             if term.op in ("case", "coalesce"):
                 args = (self._normalised(x, column) if x.type is term.type else x for x in term.args)
@@ -567,6 +570,8 @@ class Binder:
             return self._as_epoch_range(comparison, first, expression, varying)
         if op == "cast":
             return self._cast(expression)
+        if op == LOOKUP and expression.target is not None:
+            return self._lookup(expression.target, *args)
         if plugins.is_plugin(op):
             return self._plugin_call(expression)
         if op.startswith(INTERVAL):
@@ -841,6 +846,19 @@ class Binder:
                     term = _cast(term, DataType.TIMESTAMP_NTZ)
                 term = _apply(op, term, totals[op])
         return term
+
+    def _lookup(self, kind: DataType, key: Expr, seed: Expr, keys: Expr, values: Expr) -> Term:
+        """Bind ``lookup`` with parameters that are each a `StoredList`. A string is listed by its hash."""
+
+        def listed(source: Expr, element: DataType) -> Parameter:
+            stored = tuple(list_values(source, self._values))
+            return self._parameter(element, source, stored, peer_type=element, many=True)
+
+        term = self._typed(key, None)
+        if not term.type.is_integer:
+            term = _apply("hash_row", self._typed(seed, DataType.INT64), term)
+        operands = _converted(term, DataType.INT64), listed(keys, DataType.INT64), listed(values, kind)
+        return Apply(LOOKUP, operands, kind)
 
     def _cast(self, expression: Call) -> Term:
         target = expression.target

@@ -12,7 +12,7 @@ from crescando.compute.expressions.values import from_column, to_column
 from crescando.compute.statement.shape import Column
 from crescando.errors import StatementError
 from crescando.expressions.expression import Expr, InList, Literal, Placeholder, call, connect
-from crescando.expressions.parameters import StoredList, type_constant
+from crescando.expressions.parameters import type_constant
 from crescando.query.cut.edges import NULL_SAFE, KeyTest, has_ranges
 from crescando.query.cut.remainder import Answers, Remainder
 from crescando.query.execute.interpreter.lists import elements_of
@@ -24,6 +24,7 @@ from crescando.query.logical.building import selecting
 from crescando.query.rewrite.first_rows import RowsWanted
 from crescando.query.typer import KeptTypes, TypedColumn
 from crescando.schema import DataType
+from crescando.sql.constant import StoredList
 
 _KEY_BYTES = 10
 """What a key adds to a request, apart from its characters."""

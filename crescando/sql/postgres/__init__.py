@@ -5,5 +5,5 @@ expression its PostgreSQL type and builds the store's tree; what it does not kno
 
 Entry point: `translator.PostgresTranslator`, which caches the results.
 Reading order: types, literals, values, operators, functions; the binder's layers expressions, calls, sources,
-queries and writes; the DDL in elements, alter and ddl; templates and statements.
+queries and writes; the DDL in elements, alter and ddl; templates and statements; bulk_updates.
 """

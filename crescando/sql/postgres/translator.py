@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from crescando.catalog.sources import is_copying
@@ -23,8 +23,10 @@ from crescando.sql.recent import RecentCache
 from crescando.sql.tree import Parsed
 
 if TYPE_CHECKING:
+    from crescando.sql.postgres.bulk_updates.translation import BulkUpdates
     from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
 else:
+    lazy_import(globals(), "crescando.sql.postgres.bulk_updates.translation", "BulkUpdates")
     lazy_import(globals(), "crescando.sql.postgres.diagnosis", "Diagnosis", "concerns_value")
 
 CACHED_MAX = 1024
@@ -34,6 +36,8 @@ VARIANTS_MAX = 32
 """The number of translations of one shape."""
 
 _INSERT = re.compile(r"\b(?:insert(?:\s+or\s+\w+)?|replace)\s+into\b", re.IGNORECASE)
+_BULK = re.compile(r"(?is)(?>.{0,1000}?\bupdate\b).*?\b(?:when\s|from\s*\(\s*values)")
+"""Matches a statement that may suit `bulk_updates`, which others need not import."""
 
 _log = get_logger(__name__)
 
@@ -45,6 +49,10 @@ class PostgresTranslator:
         self._system = system
         self._exact = RecentCache[Translated](CACHED_MAX)
         self._shapes = RecentCache[list[Variant]](CACHED_MAX)
+
+    @cached_property
+    def _bulk_updates(self) -> BulkUpdates:
+        return BulkUpdates(self._system)
 
     def translate(
         self,
@@ -60,6 +68,9 @@ class PostgresTranslator:
         parsed but not bound it.
         """
         oids = tuple(parameter_oids)
+        may_update = self._system is not None and ("UPDATE" in text or "update" in text)
+        if may_update and _BULK.match(text) and (bulk := self._bulk_updates.translate(text, schemas, oids)):
+            return bulk
         found = self.recall(text, schemas, oids)
         return found if isinstance(found, Translated) else self._translate(text, schemas, oids, found, parsed)
 

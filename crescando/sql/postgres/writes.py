@@ -13,7 +13,7 @@ from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.lexer import number
 from crescando.sql.lexicon import POSTGRES_ROW, STRING
-from crescando.sql.postgres import as_written, literals
+from crescando.sql.postgres import as_written, literals, meanings
 from crescando.sql.postgres.expressions import subscripted
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.loose_constants import adapted
@@ -116,6 +116,8 @@ class WriteBinder(SelectBinder):
         return (self._insert if node.key == "insert" else self._change)(node, schema, alias)
 
     def _bound(self, node: Node) -> Value:
+        if node.key == "lookup":
+            return self._lookup(node)
         insert = self._inserted
         if insert and insert.scope is self.scope and (test := xmax.xmax_test(node)):
             return self._xmax_test(insert, test)
@@ -124,6 +126,15 @@ class WriteBinder(SelectBinder):
         except PostgresError as error:
             is_xmax = error.sqlstate == "42703" and node.key == "column" and node.name == xmax.XMAX
             raise (xmax.refusal(position_of(node)) if is_xmax else error) from None
+
+    def _lookup(self, node: Node) -> Value:
+        """Bind a node that `bulk_updates` has made. Equal keys must have equal stored values."""
+        key, kind = self.expression(node.this), node.value
+        is_exact = key.type.name in ("int2", "int4", "int8", "text", "varchar", "uuid")
+        if not is_exact or meanings.has_key(key.meaning, is_ordered=False):
+            raise unsupported(f"a lookup by a key of type {key.type}")
+        bound = Node("lookup", -1, kind.data_type, expressions=[key.node, *node.expressions])
+        return Value(bound, kind, normal=bound)
 
     def _xmax_test(self, insert: _Inserted, test: xmax.XmaxTest) -> Value:
         position, zero = position_of(test.column), self.expression(test.zero)

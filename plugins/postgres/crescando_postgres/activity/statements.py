@@ -134,8 +134,10 @@ class StatementStatistics:
         if result.pages is not None:
             result.spent_s += elapsed_s
             return
-        # Statements that differ only in their literals share the string of the first one.
-        text = source.lifted[0].text if type(source) is Bound and source.lifted else plan.text
+        # Statements that differ only in their literals, or in the length of a bulk update, share a string.
+        text = plan.text
+        if type(source) is Bound:
+            text = source.lifted[0].text if source.lifted else source.text
         text = text[: INSERT_LENGTH_MAX if kind == "insert" else LENGTH_MAX]
         key = login, hash(text)
         try:

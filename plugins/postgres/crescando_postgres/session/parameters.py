@@ -11,9 +11,11 @@ from crescando_postgres.session.planner import diagnosis
 from crescando_postgres.session.statements import Plan
 from crescando_postgres.types.decoding import decoder
 
+_cached_decoder = lru_cache(maxsize=256)(decoder)
+
 
 def _new_decoders(oids: tuple[int, ...], formats: tuple[int, ...]) -> list[Callable[[bytes], Any]]:
-    return list(map(decoder, oids, map(bool, formats)))
+    return list(map(_cached_decoder, oids, map(bool, formats)))
 
 
 _cached_decoders = lru_cache(maxsize=1024)(_new_decoders)

@@ -159,7 +159,7 @@ class Planner:
         """Return a plan with the types of all parameters and fields. 0 declares no type."""
         if (plan := self.prepared(text, declared)) is not None:
             return plan
-        given = tuple(0 if oid == oids.UNKNOWN else oid for oid in declared)
+        given = tuple([0 if oid == oids.UNKNOWN else oid for oid in declared])
         plan = await self.translate(text, given)
         known = _merged(given, plan.parameter_oids)
         if len(known) > PARAMETERS_MAX:
@@ -167,7 +167,7 @@ class Planner:
         if isinstance(plan.command, Declare):
             with within(text, plan.command.text):
                 known = (await self.prepare(plan.command.text, given)).parameter_oids
-        plan.parameter_oids, plan.is_prepared = tuple(oid or oids.TEXT for oid in known), True
+        plan.parameter_oids, plan.is_prepared = tuple([oid or oids.TEXT for oid in known]), True
         if len(text) + len(declared) <= SHORT_LENGTH and plan.translated.kind != "ddl":
             self._shared.prepared.put((text, declared, plan.zone, plan.path), plan)
         return plan
@@ -214,4 +214,4 @@ def _result_type(plan: Plan) -> list[tuple[str, int, int]]:
 
 
 def _merged(first: tuple[int, ...], second: tuple[int, ...]) -> tuple[int, ...]:
-    return tuple(a or b for a, b in zip_longest(first, second, fillvalue=0))
+    return tuple([a or b for a, b in zip_longest(first, second, fillvalue=0)])

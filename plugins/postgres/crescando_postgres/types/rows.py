@@ -9,8 +9,7 @@ from operator import add, call
 from typing import Any
 
 from crescando import Answer, DataType
-from crescando.client.data.printing import stored_columns, string_bytes_max
-from crescando.roles.protocol.result_block import TupleBlock
+from crescando.client.data.printing import has_tuples, stored_columns, string_bytes_max
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.fields import ResultField
 from crescando.sql.postgres.oids import DESCRIBED
@@ -75,11 +74,10 @@ def data_rows(
 
 def _of_tuples(answer: Answer, fields: Sequence[ResultField], formats: Sequence[int], zone: str) -> bytes:
     """Encode the rows of a lookup from their stored values. Return nothing for any other result."""
-    page = answer._page
-    if type(block := page.block) is not TupleBlock:
+    if not has_tuples(answer):
         return b""
-    encoders, n_slow = _stored_encoders(block.types(), tuple(fields), tuple(formats), zone)
-    rows, width = block.tuples[page.start : page.stop], len(encoders)
+    encoders, n_slow = _stored_encoders(answer.types, tuple(fields), tuple(formats), zone)
+    rows, width = answer.stored_rows(), len(encoders)
     if rows[1:] and len(rows) * n_slow > _SLOW_VALUES_MAX:
         return b""
     values = list(chain.from_iterable(rows))
