@@ -190,6 +190,7 @@ AS_WRITTEN = [
     f"UPDATE items SET big = {case('WHEN (id = {0} THEN {0}')} END",
     f"UPDATE items SET big = {case('WHEN missing = {0} THEN {0}')} END",
     f"UPDATE items SET big = {case('WHEN id = {0} THEN {0}0000::smallint', 40)} END",
+    f"UPDATE items SET big = {case('WHEN id = {0} THEN {0}.5::numeric::int')} END",
     f"UPDATE items SET big = {case('WHEN id = {0} THEN -32768::smallint')} END",
     f"""UPDATE items SET day = {case("WHEN id = {0} THEN '2020-02-{0}'::date", 25)} END""",
     f"""UPDATE items SET day = {case("WHEN id = {0} THEN '2020-02-1{0}'")} END""",

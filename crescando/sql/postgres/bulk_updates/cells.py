@@ -54,9 +54,10 @@ class Cells(NamedTuple):
 
     @property
     def cast(self) -> str:
-        """The only cast among them, if any."""
-        cast, *others = set(self.casts) - {""} or {""}
-        if others:
+        """The only cast among them, if any. A driver may have added one of its own before it."""
+        casts = set(self.casts)
+        cast = max(casts, key=len)
+        if not all(map(cast.endswith, casts)):
             raise UnsuitedError
         return cast
 

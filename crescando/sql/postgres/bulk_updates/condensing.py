@@ -19,7 +19,7 @@ _VALUE = rf"(?:-?{NUMERAL}|{_PARAMETER}|{STRING}|{ESCAPED}|(?i:null|true|false))
 _TYPE = (
     r"(?i:(?:varchar|character varying)\(\d++\)|[a-z]\w*+(?: precision| varying| with(?:out)? time zone)?)"
 )
-_CAST = rf"(?:::{_TYPE})?"
+_CAST = rf"(?:::{_TYPE}){{0,2}}"
 _CELL = _VALUE + _CAST
 _FURTHER = f"{{{ROWS_MIN - 1},}}+"
 _RESULT = rf"\s++(?i:then)\s++{_CELL}\s++"

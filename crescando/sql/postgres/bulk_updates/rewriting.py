@@ -59,8 +59,10 @@ class Rewrite:
             raise UnsuitedError
 
     def _list_in(self, cell: Node) -> Node | None:
-        """Return the parameter of a list that an expression is, with or without a cast."""
-        node = cell.this if cell.key == "cast" else cell
+        """Return the parameter of a list that an expression is, apart from casts to one type."""
+        node = cell
+        while node.key == "cast" and node.args["to"].value == cell.args["to"].value:
+            node = node.this
         return node if node.key == "placeholder" and node.value in self._lists else None
 
     def _index_of(self, cell: Node) -> int:
