@@ -289,8 +289,10 @@ class LockQueues:
         """Like `take`, for keys of one table that have no holder."""
         holder.record_new(locks := dict.fromkeys(names, strength))
         self.name_holders[holder] = None
-        self.counts[names[0][0]] += len(locks)
-        self.holders.update({name: {holder: strength} for name in locks})
+        holders = {name: {holder: strength} for name in locks}
+        # No call lies between these, after which an interrupt could leave the count too high.
+        self.counts[names[0][0]] += len(holders)
+        self.holders |= holders
 
     def take_table(self, holder: Holder, table: int, mode: LockMode) -> None:
         """Like `take`, for a table."""

@@ -39,6 +39,9 @@ else:
 ATTEMPT_MAX = 2048
 """The names in one request to the manager, whose router serves nothing else meanwhile."""
 
+FREE_MIN = 4
+"""So many names are taken in one step if this client grants them, and they have no holder."""
+
 TOGETHER_MIN = 8 * ATTEMPT_MAX
 """So many names are not sent to the manager if they are free. Other clients then ask before each lock."""
 
@@ -222,6 +225,8 @@ class Requester(ClientHolder):
         taken: list[int] = []
         with self.table.mutex:
             is_central = self.is_central(names[0][0])
+            if FREE_MIN <= len(names) <= n_wanted and not is_central and self._take_unheld(names, strength):
+                return range(len(names))
             for index, name in enumerate(names):
                 if len(taken) == n_wanted:
                     break
@@ -232,6 +237,15 @@ class Requester(ClientHolder):
                 elif not skips:
                     break
         return taken
+
+    def _take_unheld(self, names: Sequence[Name], strength: LockStrength) -> bool:
+        """Lock all of some keys in one step if they have no holder, or else none."""
+        if self.is_lasting or self._received or not self._take_here(names, strength, has_marker=False):
+            return False
+        n_before, self._n_requests = self._n_requests, self._n_requests + len(names)
+        if n_before // row_memory.LOCKS_PER_CLAIM < self._n_requests // row_memory.LOCKS_PER_CLAIM:
+            row_memory.claim_locks(len(self.held))
+        return True
 
     def _take_together(self, names: Sequence[Name], strength: LockStrength) -> Steps[int]:
         """Lock many keys of one table in large parts, up to the first with a holder; return their number."""

@@ -2,12 +2,13 @@
 
 The updates come first and change the rows that exist; the insert then skips their keys. If a key is proposed
 again, its further updates follow the insert. The result is that of handling the rows one by one. The engine
-skips duplicates of the primary key, and `serializable.conflicts` those of other keys.
+skips duplicates of the primary key, and `buffer.conflicts` those of other keys.
 """
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from copy import replace
+from functools import cached_property
 
 import numpy as np
 from msgspec import structs
@@ -16,9 +17,11 @@ from crescando.catalog.constraints import Key, Unique
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.integrity.keys import ComputedKey
+from crescando.client.transactions.atomic.infallible import conjuncts
+from crescando.client.transactions.buffer.layout import condition, conjunction
 from crescando.compute import guard
 from crescando.compute.expressions.python_values import python_value, python_values
-from crescando.compute.statement.shape import STEPS_MAX, Column, Row
+from crescando.compute.statement.shape import STEPS_MAX, Column, ColumnRef, Parameter, Row
 from crescando.errors import NotSupportedError, StatementError
 from crescando.expressions.binder.template import Template
 from crescando.expressions.expression import (
@@ -30,6 +33,7 @@ from crescando.expressions.expression import (
     with_columns,
 )
 from crescando.expressions.functions import all_of, any_of
+from crescando.expressions.parameters import literal_type
 from crescando.expressions.values.columns import null_column, take
 from crescando.query.execute.plans import ParamValues, RequestBuilder
 from crescando.query.writes.listed_rows import ListedRows
@@ -43,6 +47,9 @@ _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 
 LISTED_MIN = 1 << 14
 """So many rows have one update with lists, since a client evaluates the wide updates slowly."""
+
+_OTHER_KEY_LISTED_MIN = 17
+"""The same for another unique key, whose updates a client always evaluates."""
 
 
 class Excluded(ResolvedColumn):
@@ -126,18 +133,15 @@ class ConflictUpdate:
         return [*before, *inserts, *after]
 
     def _can_list(self, intake: TypedRows) -> bool:
-        """Return whether the rows are many, and storage can find them by the hashes of their primary key."""
-        is_primary = not self._computed and self._key == self._schema.declared_key
+        """Return whether the rows are many, and can be found by the hashes of their key."""
+        n_rows_min = LISTED_MIN if self._key == self._schema.declared_key else _OTHER_KEY_LISTED_MIN
         is_hashed_by_value = not any(self._schema.column(name).type.is_packed for name in self._key)
-        return intake.n_rows >= LISTED_MIN and is_primary and is_hashed_by_value
+        return intake.n_rows >= n_rows_min and not self._computed and is_hashed_by_value
 
-    def _listed_update(self, intake: TypedRows, rows: Sequence[int], values: ParamValues) -> Request:
-        """Return one update of the keys of some proposed rows, which looks their values up in lists.
-
-        It is bound as if the table had those values in further columns.
-        """
+    @cached_property
+    def _widened(self) -> tuple[RequestBuilder, dict[str, ColumnDef]]:
+        """The update, bound as if the table had the proposed values in further columns, and those columns."""
         schema, template, excluded = self._schema, self._template, dict[str, ColumnDef]()
-        given = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
 
         def proposed(column: ColumnName) -> Expr:
             if not isinstance(column, Excluded):
@@ -146,19 +150,27 @@ class ConflictUpdate:
             added = excluded.setdefault(column.name, ColumnDef(f"{HIDDEN}{number}", kind, True, number))
             return ColumnName(added.name)
 
+        where = None if template.where is None else with_columns(template.where, proposed)
+        assignments = tuple((name, with_columns(term, proposed)) for name, term in template.assignments)
+        widened = structs.replace(schema, columns=(*schema.columns, *excluded.values()))
+        template = replace(template, where=where, assignments=assignments)
+        return RequestBuilder(self._dispatcher, template, widened), excluded
+
+    def _listed_update(self, intake: TypedRows, rows: Sequence[int], values: ParamValues) -> Request:
+        """Return one update of the keys of some proposed rows, which looks their values up in lists."""
+        schema, (builder, excluded), numbers = self._schema, self._widened, np.array(rows, np.int64)
+        given = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
+
         def listed(name: str) -> Column:
             return (
                 take(given[name], numbers) if name in given else null_column(schema.column(name), len(rows))
             )
 
-        where = None if template.where is None else with_columns(template.where, proposed)
-        assignments = tuple((name, with_columns(term, proposed)) for name, term in template.assignments)
-        widened = structs.replace(schema, columns=(*schema.columns, *excluded.values()))
-        builder = RequestBuilder(
-            self._dispatcher, replace(template, where=where, assignments=assignments), widened
-        )
-        update, numbers = structs.replace(builder.request(values), schema=schema), np.array(rows, np.int64)
-        keys = ListedRows(self._dispatcher, schema, self._key, list(map(listed, self._key)), False)
+        update, identity = structs.replace(builder.request(values), schema=schema), [*map(listed, self._key)]
+        if self._key != schema.declared_key:  # Hashes alone would have to be computed for the whole table.
+            for name, column in zip(self._key, identity, strict=True):
+                update = _among(update, schema.column(name), column)
+        keys = ListedRows(self._dispatcher, schema, self._key, identity, False)
         return keys.joined(update, {each.id: listed(name) for name, each in excluded.items()})
 
     def _matches(self, cells: Mapping[str, Expr]) -> Expr:
@@ -203,6 +215,15 @@ class ConflictUpdate:
             replace(template, where=all_of(conditions), assignments=assignments),
             self._schema,
         )
+
+
+def _among(update: Request, column: ColumnDef, values: Column) -> Request:
+    """Restrict an update to the rows that have one of some values in a column."""
+    listed = Parameter(len(update.parameters), literal_type(column.type), True)
+    test = condition("in", ColumnRef(column.id, column.type), listed)
+    where = conjunction([test, *conjuncts(update.shape.where)])
+    parameters = *update.parameters, tuple(dict.fromkeys(values.to_list()))
+    return structs.replace(update, shape=structs.replace(update.shape, where=where), parameters=parameters)
 
 
 def _computed_keys(key: ComputedKey, rows: TypedRows) -> list[tuple[object, ...]]:

@@ -54,7 +54,7 @@ from crescando.query.writes.base import WritePlan
 from crescando.query.writes.conflict import ConflictUpdate, Excluded
 from crescando.query.writes.input_order import PROPOSED, InputOrder
 from crescando.query.writes.insert_load import InsertLoad
-from crescando.query.writes.insert_row import SingleRow, cell_value
+from crescando.query.writes.insert_row import SingleRow, column_values
 from crescando.query.writes.query_rows import QueryRows, SizeTest, shift_row
 from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapshot
 from crescando.query.writes.subqueries import ROWS
@@ -247,9 +247,7 @@ class InsertPlan(WritePlan):
                 if self._has_default and any(is_default := [row[index] is DEFAULT for row in self._rows]):
                     omitted[column.name] = np.array(is_default * len(sets))
                 bound = self._bound if len(self._rows) == 1 else None
-                cells = [
-                    cell_value(x[index], column.type, values, bound) for values in sets for x in self._rows
-                ]
+                cells = column_values([row[index] for row in self._rows], column.type, sets, bound)
                 columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
                 columns.append(coerced_column(answer._columns[index], fillable(column, False)))

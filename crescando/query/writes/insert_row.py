@@ -161,6 +161,18 @@ def cell_value(cell: Any, kind: DataType, values: ParamValues, bound: BoundTerms
     return None if cell is DEFAULT else coerced(cell, kind)
 
 
+def column_values(
+    cells: Sequence[Any], kind: DataType, sets: Sequence[ParamValues], bound: BoundTerms | None
+) -> list[Any]:
+    """Return the `cell_value` of each cell of a column, for each set of parameters."""
+    if set(map(type, cells)) != {Placeholder}:
+        return [cell_value(cell, kind, values, bound) for values in sets for cell in cells]
+    given = [values[cell.key] for values in sets for cell in cells]
+    if all(_fits(each, kind) for each in set(map(type, given))):
+        return given
+    return [coerced(each, kind) for each in given]
+
+
 def _fits(value_type: type | None, kind: DataType) -> bool:
     """Return whether values of a Python type need no coercion for a column."""
     if value_type is str:

@@ -5,7 +5,6 @@ reads are recorded like any other, so the commit aborts if another transaction h
 """
 
 import weakref
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
@@ -250,8 +249,9 @@ class Enforcement:
         for _ in range(CASCADE_DEPTH_MAX + 1):
             caused = []
             for parent, rows in level:
+                net = _net(rows) if parent.layout.schema.referenced_by else []
                 for reference in parent.layout.schema.referenced_by:
-                    moved = _moved(parent, reference.key.references, _net(rows))
+                    moved = _moved(parent, reference.key.references, net)
                     if moved and (
                         more := (yield from self._act(parent, reference.table, reference.key, moved))
                     ):
@@ -470,15 +470,15 @@ def _net(changes: Iterable[RowChange]) -> list[_NetChange]:
 def _moved(overlay: Overlay, names: Key, changes: Iterable[_NetChange]) -> dict[Values, Values | None]:
     """Map the values that rows had in some columns to their other new ones, or to None if they are gone."""
     project = projector(overlay.layout, overlay.layout.parts_of(names))
-    pairs = ((project(before), after and project(after)) for before, after in changes if before is not None)
+    pairs = [(project(before), after and project(after)) for before, after in changes if before is not None]
     return {old: new for old, new in pairs if old != new and None not in old}
 
 
 def _new_values(overlay: Overlay, names: Key, changes: Iterable[_NetChange]) -> list[Values]:
     """Return the distinct values without NULL that rows have received in some columns."""
     project = projector(overlay.layout, overlay.layout.parts_of(names))
-    pairs = ((before and project(before), project(after)) for before, after in changes if after is not None)
-    return list(Counter(new for old, new in pairs if old != new and None not in new))
+    pairs = [(before and project(before), project(after)) for before, after in changes if after is not None]
+    return list({new: None for old, new in pairs if old != new and None not in new})
 
 
 def _verify_checks(overlay: Overlay, changes: Sequence[_NetChange]) -> None:

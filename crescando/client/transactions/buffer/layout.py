@@ -90,6 +90,7 @@ class TableLayout:
         self.key_indices = [schema.column_names.index(name) for name in schema.declared_key]
         self.key_of = projector(self, self.key_indices)
         """Returns a row's primary key."""
+        self.has_float_key = any(self.types[index].is_float for index in self.key_indices)
         self.identity = identity_columns(schema)
         self.placing_indices = frozenset(self.indices_of(schema.key_columns)).union(self.key_indices)
         """The columns that change only by deleting a row and inserting it again."""
@@ -252,15 +253,17 @@ class TableLayout:
             lists[index] = _key_values(column.type, parameter.type, lists[index])
         return list(dict.fromkeys(product(*lists))), rest
 
-    def equal_values(self, request: Request) -> dict[int, Any]:
-        """Return, by index, the values that a request's predicate requires of some columns."""
-        equal, pending = {}, [request.shape.where]
+    def allowed_values(self, request: Request) -> dict[int, Sequence[Any]]:
+        """Return, by index, the values to which ``=`` or ``IN`` limits some columns in a predicate."""
+        equal, pending = dict[int, Sequence[Any]](), [request.shape.where]
         while pending:
             match pending.pop():
                 case Apply(op="and", args=args):
                     pending += args
                 case Apply(op="=", args=(ColumnRef() as left, Parameter() as x)) if _is_key_value(left, x):
-                    equal[self.indices[left.column]] = request.parameters[x.index]
+                    equal[self.indices[left.column]] = (request.parameters[x.index],)
+                case Apply(op="in", args=(ColumnRef() as left, Parameter() as x)) if _has_key_type(left, x):
+                    equal.setdefault(self.indices[left.column], request.parameters[x.index])
         return equal
 
     def _split(self, where: Term | None) -> tuple[list[Parameter], Term | None]:
@@ -437,8 +440,12 @@ def lock_order(identity: Values) -> list[tuple[bool, Any]]:
 
 def _is_key_value(column: ColumnRef, parameter: Parameter) -> bool:
     """Return whether a parameter is one value that can be looked up without a conversion."""
+    return not parameter.many and _has_key_type(column, parameter)
+
+
+def _has_key_type(column: ColumnRef, parameter: Parameter) -> bool:
     is_same = parameter.type is column.type or (parameter.type.is_integer and column.type.is_integer)
-    return is_same and not (parameter.many or column.type.is_float)
+    return is_same and not column.type.is_float
 
 
 def _key_values(kind: DataType, given: DataType, constants: Sequence[Any]) -> Sequence[Any]:

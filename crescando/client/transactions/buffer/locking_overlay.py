@@ -5,7 +5,8 @@ these rows and the values that constraints have looked up, so a row that matches
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
+from itertools import chain, product, repeat
+from math import prod
 from typing import Any, NamedTuple, cast
 
 from crescando.catalog.constraints import Key
@@ -172,12 +173,14 @@ class LockingOverlay(KeyedOverlay):
             if (found := self._look_up_now(lookup, unknown)) is None:
                 return None
             self.locker.remember_all(known, {each: found.get(each, []) for each in unknown})
-        keys = [hashable(row[len(each) :]) for each in values for row in known[each]]
+        keys = _keys_in([row for each in values for row in known[each]], self.layout, len(values[0]))
         if self._rows and (any(map(self.is_written, keys)) or any(self.has_local(lookup, x) for x in values)):
             return None
         return keys
 
-    def lock_now(self, keys: Sequence[Values], strength: LockStrength) -> list[Values] | None:
+    def lock_now(
+        self, keys: Sequence[Values], strength: LockStrength, *, is_validated: bool = True
+    ) -> list[Values] | None:
         """Lock and return rows that the transaction has not written. It is also None if one is missing."""
         unknown = {}
         for key, name in zip(keys, self._names(keys), strict=True):
@@ -190,6 +193,8 @@ class LockingOverlay(KeyedOverlay):
                 return None
             self._keep_all(unknown, found)
         rows = [row for key in keys for row in self._locked[key]]
+        for key in () if is_validated else unknown:
+            del self._locked[key]
         return rows if len(rows) == len(keys) else None
 
     # Locks.
@@ -199,9 +204,11 @@ class LockingOverlay(KeyedOverlay):
         listed = list(values)
         names = self.layout.lock_names(columns, listed)
         if strength is LockStrength.NO_KEY_UPDATE:
-            for each, name in zip(listed, names, strict=True):
-                if (before := self.locker.held.get(name)) is None or before < strength:
-                    self._tentative.append(TentativeLock(columns, each, name, before))
+            self._tentative += [
+                TentativeLock(columns, each, name, before)
+                for each, name, before in zip(listed, names, map(self.locker.held.get, names), strict=True)
+                if before is None or before < strength
+            ]
         yield from self.locker.acquire_all(names, strength)
 
     def claim(
@@ -305,23 +312,22 @@ class LockingOverlay(KeyedOverlay):
 
     def release_unused(self, locks: Sequence[TentativeLock]) -> None:
         """Release those of some locks whose rows or values the transaction has not written."""
-        unused = {}
+        unused, held = {}, self.locker.held
+        keys = {each.columns for each in locks if each.columns}
+        local = {each: self.local_counts(self.layout.parts_of(each)) for each in keys}
         for columns, values, name, before in reversed(locks):
             if not columns and values not in self._rows:
                 unused[name] = before
                 if before is None or before is LockStrength.KEY_SHARE:
                     self._locked.pop(values, None)
                     self.locker.rows.pop(name, None)
-            elif columns and self._is_unused(columns, values, name):
+            # A value that a row has lost is locked for UPDATE.
+            elif columns and local[columns].get(values, 0) <= 0 and held.get(name) is not LockStrength.UPDATE:
                 unused[name] = before
                 if before is None:
                     self.probe(columns).found.pop(values, None)
         if unused:
             self.locker.weaken(unused)
-
-    def _is_unused(self, columns: Key, values: Values, name: Name) -> bool:
-        is_vacated = self.locker.held.get(name) is LockStrength.UPDATE
-        return not is_vacated and self.local_counts(self.layout.parts_of(columns)).get(values, 0) <= 0
 
     def probe(self, names: Key) -> _LockedProbe:
         """Return the probe of some columns."""
@@ -433,15 +439,22 @@ class LockingOverlay(KeyedOverlay):
         That is the case for the update of ON CONFLICT, which then needs no search.
         """
         layout = self.layout
-        equal = layout.equal_values(request) if self.has_probes else {}
+        allowed = layout.allowed_values(request) if self.has_probes else {}
         for indices in map(layout.indices_of, layout.unique_keys):
-            if equal.keys() >= set(indices):
-                found = self.found.get(Lookup.probing(layout, indices), {})
-                rows = found.get(hashable(map(equal.get, indices)), ())
-                keys = [hashable(row[len(indices) :]) for row in rows]
-                if keys and all(self.locker.held.get(name, -1) >= strength for name in self._names(keys)):
-                    return keys
+            if not allowed.keys() >= set(indices):
+                continue
+            found, lists = self.found.get(Lookup.probing(layout, indices), {}), [allowed[x] for x in indices]
+            if prod(map(len, lists)) > len(found):
+                continue
+            if not found.keys() >= (wanted := dict.fromkeys(product(*lists))).keys():
+                continue
+            keys = _keys_in([row for values in wanted for row in found[values]], layout, len(indices))
+            if keys and self._holds(keys, strength):
+                return keys
         return None
+
+    def _holds(self, keys: Iterable[Values], strength: LockStrength) -> bool:
+        return min(map(self.locker.held.get, self._names(keys), repeat(-1)), default=strength) >= strength
 
     def _held_keys(self, request: Request, strength: LockStrength) -> tuple[list[Values], Term | None] | None:
         """Like `TableLayout.named_keys`, for a long list of keys that it has all locked and read.
@@ -457,8 +470,7 @@ class LockingOverlay(KeyedOverlay):
         """Return whether `claim` would have no effect. An anticipation must see each request."""
         if self.locker.requested is not None or not all(map(self._locked.__contains__, keys)):
             return False
-        held = self.locker.held
-        return all(held.get(name, -1) >= strength for name in self._names(keys))
+        return self._holds(keys, strength)
 
     def _lacks_any(self, claimed: Iterable[Values]) -> bool:
         return any(row is None for _, row in self._current(claimed))
@@ -653,15 +665,23 @@ class _LockedProbe(Probe):
 
     def counts(self, values: Sequence[Values]) -> Steps[dict[Values, int]]:
         """See `Probe.counts`."""
-        overlay, width = self._overlay, self._width
-        if unknown := [each for each in values if each not in self.found]:
-            found = yield from overlay.look_up(self.lookup, unknown)
-            for each in unknown:
-                overlay.locker.remember(self.found, each, found.get(each, []))
-        self._stored = {each: [hashable(row[width:]) for row in self.found[each]] for each in values}
+        yield from self._look_up(values)
+        layout, found = self._overlay.layout, self.found
+        self._stored = {each: _keys_in(found[each], layout, self._width) for each in values if found[each]}
         return self._counted(values)
+
+    def _look_up(self, values: Sequence[Values]) -> Steps[None]:
+        if unknown := [each for each in values if each not in self.found]:
+            found = yield from self._overlay.look_up(self.lookup, unknown)
+            self._overlay.locker.remember_all(self.found, {each: found.get(each, []) for each in unknown})
 
     def stored_keys(self, values: Sequence[Values]) -> Steps[list[Values]]:
         """Return the primary keys of the stored rows that have some values."""
-        yield from self.counts(values)
-        return [key for keys in self._stored.values() for key in keys]
+        yield from self._look_up(values)
+        rows = [row for each in dict.fromkeys(values) for row in self.found[each]]
+        return _keys_in(rows, self._overlay.layout, self._width)
+
+
+def _keys_in(rows: Iterable[Values], layout: TableLayout, width: int) -> list[Values]:
+    """Return the primary keys in the rows of a probe, where they follow `width` values."""
+    return [hashable(row[width:]) for row in rows] if layout.has_float_key else [row[width:] for row in rows]

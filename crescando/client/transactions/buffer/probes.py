@@ -78,11 +78,13 @@ class Probe:
         return self._counted(values)
 
     def _counted(self, values: Sequence[Values]) -> dict[Values, int]:
-        overlay = self._overlay
+        overlay, stored = self._overlay, self._stored
         local, counts = overlay.local_counts(self._indices), Counter[Values]()
         for each in values:
-            stored = self._stored.get(each, ())
-            if n_rows := local.get(each, 0) + len(stored) - sum(map(overlay.is_written, stored)):
+            n_rows = local.get(each, 0)
+            for key in stored.get(each, ()):
+                n_rows += not overlay.is_written(key)
+            if n_rows:
                 counts[each] = n_rows
         return counts
 

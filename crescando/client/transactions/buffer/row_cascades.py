@@ -110,7 +110,9 @@ class Cascade:
         is_large = deletion.n_rows > SHARED_MAX or write_paths.is_large(deletion.n_rows)
         if key.on_delete != "cascade" or is_large or planned or overlay is deletion.origin:
             return False
-        rows = overlay.lock_now(keys, LockStrength.UPDATE)
+        # Unless more depends on their values, the commit need only validate which rows have the reference.
+        is_validated = bool(child.cascade._unique or child.cascade._references)
+        rows = overlay.lock_now(keys, LockStrength.UPDATE, is_validated=is_validated)
         # A row can have received another parent before it was locked.
         if rows is None or not set(lost).issuperset(map(child.project, rows)):
             return False

@@ -99,7 +99,8 @@ class Rounds:
         if self._is_routed:
             return False
         now_s = time.monotonic()
-        if self.locks.writers or self._backend.in_flight:
+        # A transaction that waits for a lookup is among the writers, unlike one that commits.
+        if len(self.locks.writers) > bool(self._batches) or self._backend.in_flight:
             self._shared_until_s = now_s + ALONE_S
         return now_s >= self._shared_until_s
 
