@@ -50,7 +50,7 @@ class LocalSessions:
         if self.disk_error is not None:
             raise self.disk_error
         me = ProcessId("client", name, next(self._numbers))
-        core = self._assembly.client(me, self._loop.call(self._routers.members))
+        core = self._assembly.client(me, self._loop.call(self._routers.members), is_embedded=True)
         backend = LoopBackend(core, self._loop, self._transport, partial(self._on_ended, me))
         backend.read_refusal = self._loop.call(partial(self._processes.refusal, ReadRounds))
         backend.sequences.reserves, backend.can_speculate = self._reserves, self._can_speculate

@@ -174,11 +174,15 @@ class Assembly:
         """Return the initial configuration, or None for a process that receives one when it joins."""
         return self.config if self.config.is_member(me) else None
 
-    def client(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Client:
+    def client(
+        self, me: ProcessId, routers: tuple[ProcessId, ...] = (), *, is_embedded: bool = False
+    ) -> Client:
         """Return the core of a client, which joins with its first message."""
-        return make_client(
-            Client, me, self.config, routers or self.names.routers, self.spec.client, self._multicast
-        )
+        limits = self.spec.client
+        if is_embedded:
+            # No partition can explain the silence of all storage processes, so it is no reason to wait.
+            limits = replace(limits, alone_s=min(limits.alone_s, limits.give_up_s))
+        return make_client(Client, me, self.config, routers or self.names.routers, limits, self._multicast)
 
     def _make_broadcast(
         self, me: ProcessId, membership: Membership, rng: random.Random

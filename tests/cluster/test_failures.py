@@ -10,8 +10,10 @@ import crescando
 from crescando import agg, errors
 from crescando.client.table import Table
 from crescando.compute.statement.partition import position_of
+from crescando.roles.limits import ClientLimits
+from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
-from tests.cluster.stores import N_COUNTERS, standstill, with_counters
+from tests.cluster.stores import COUNTERS, N_COUNTERS, standstill, with_counters
 
 IN_FLIGHT = 400
 
@@ -227,3 +229,15 @@ def test_a_killed_process_is_named_in_the_status_and_can_be_killed_again() -> No
         assert alive == {"storage/s1#1": False, "storage/s2#1": True}
         with pytest.raises(errors.SpecError, match="storage/s2"):
             store.cluster.kill("storage/s9")
+
+
+def test_an_embedded_session_does_not_wait_for_the_end_of_a_partition() -> None:
+    limits = ClientLimits(give_up_s=0.3, alone_s=3600)
+    with crescando.open(spec=ClusterSpec(client=limits), timeout_s=120) as store:
+        table = store.create_table(COUNTERS)
+        store.cluster.kill("storage/s1")
+
+        with pytest.raises(errors.OperationError, match="timed out waiting for storage/s1"):
+            table.insert({"k": [1], "v": [0]}).result()
+
+        assert [each.is_alive for each in store.cluster.status().storages] == [False]
