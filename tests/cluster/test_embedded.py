@@ -16,6 +16,7 @@ import pytest
 
 import crescando
 from crescando import agg, col, errors
+from crescando.composition.backend.queue import SubmissionQueue
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import TokenBatch
 from tests.cluster.stores import COUNTERS, N_COUNTERS, standstill, with_counters
@@ -213,6 +214,28 @@ def test_what_tasks_submit_in_one_turn_makes_one_batch(
     asyncio.run(main())
 
     assert sizes == [5]
+
+
+def test_ready_tasks_of_the_stores_own_loop_share_a_batch_without_a_timer(store, monkeypatch) -> None:
+    update = store.table("counters").prepare_update("k = ?", "v = v + 1")
+    update((0,)).result()
+    sizes, timers, take = [], [], Client.request_batch
+
+    def counted(self: Client, batch: TokenBatch) -> None:
+        sizes.append(len(batch))
+        take(self, batch)
+
+    monkeypatch.setattr(Client, "request_batch", counted)
+    monkeypatch.setattr(SubmissionQueue, "_start_timer", lambda *arguments: timers.append(arguments))
+
+    async def write(k: int) -> int:
+        return (await update((k,))).affected
+
+    async def main() -> list[int]:
+        return await asyncio.gather(*map(write, range(5)))
+
+    assert store.run_in_loop(main()).result(120) == [1] * 5
+    assert (sizes, timers) == ([5], [])
 
 
 def test_in_an_event_loop_too_everything_comes_behind_what_was_submitted_before(

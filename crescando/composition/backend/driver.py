@@ -288,7 +288,10 @@ class ClientDriver:
                     raise ClosedError(self._closed)
                 operations = self._operations
                 # A thread that submits without waiting for its results is likely to submit more.
-                is_burst = may_defer and caller_loop is None and (self._is_pipelining or bool(operations))
+                expects_more = self._is_pipelining or bool(operations)
+                is_burst = may_defer and caller_loop is None and expects_more
+                if caller_loop is self._loop.loop and not expects_more:
+                    caller_loop = None  # The drain follows the tasks that are ready anyway.
                 first = self._last_token + 1
                 self.n_writes += has_write
                 try:

@@ -16,7 +16,7 @@ from contextvars import Context
 from crescando.common.clock import time
 from crescando.common.logs import get_logger
 from crescando.common.signals import refuse_blocking, refuse_reentry
-from crescando.common.threads import Future, StoreThread, new_mutex
+from crescando.common.threads import Future, StoreThread, is_collecting, new_mutex
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.process import Handle
 
@@ -98,7 +98,12 @@ class LoopScheduler:
     def call_threadsafe(self, callback: Callable[[], None]) -> None:
         """Run a callback from any thread; the resulting turns run in the same iteration of the loop."""
         self._from_threads.append(callback)
-        self._loop.call_soon_threadsafe(self._run_from_threads, context=Context())
+        # Waking the loop takes a system call. Its own thread needs that only in a finalizer, which may have
+        # interrupted the loop as it was about to sleep.
+        if asyncio._get_running_loop() is self._loop and not is_collecting():
+            self._loop.call_soon(self._run_from_threads, context=Context())
+        else:
+            self._loop.call_soon_threadsafe(self._run_from_threads, context=Context())
 
     def _run_from_threads(self) -> None:
         was_scheduled, self._is_scheduled = self._is_scheduled, True
