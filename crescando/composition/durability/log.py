@@ -102,10 +102,11 @@ class LogWriter:
         self.number = number
         self._disk = disk
         self._folder = folder
+        self._path = segment_path(folder, number)
         self._size = 0
         self._unchecked_bytes = UNCHECKED_BYTES
         self._definitions = _Definitions()
-        disk.write(segment_path(folder, number), b"")
+        disk.write(self._path, b"")
 
     def append(self, record: Record, *, sync: bool) -> int:
         """Append one record and return its size."""
@@ -113,7 +114,7 @@ class LogWriter:
         _ENCODER.encode_into(_converted(record, self._definitions.omitted), frame, _HEADER.size)
         self._unchecked_bytes += len(frame)
         if self._unchecked_bytes > UNCHECKED_BYTES and _may_add_rows(record):
-            self._disk.require_room(segment_path(self._folder, self.number), len(frame))
+            self._disk.require_room(self._path, len(frame))
             self._unchecked_bytes = 0
         self._append(frame, sync=sync)
         if self._size >= SEGMENT_BYTES:
@@ -122,17 +123,19 @@ class LogWriter:
 
     def sync(self) -> None:
         """Make everything appended durable."""
-        self._disk.append(segment_path(self._folder, self.number), b"", sync=True)
+        self._disk.append(self._path, b"", sync=True)
 
     def roll(self) -> None:
         """Continue in a new segment."""
         self.sync()
-        self._disk.write(segment_path(self._folder, self.number + 1), b"")
+        next_path = segment_path(self._folder, self.number + 1)
+        self._disk.write(next_path, b"")
         self._append(bytearray(_HEADER.size), sync=True)
-        self.number, self._size, self._definitions = self.number + 1, 0, _Definitions()
+        self.number, self._path = self.number + 1, next_path
+        self._size, self._definitions = 0, _Definitions()
 
     def _append(self, frame: bytearray, *, sync: bool) -> None:
-        self._disk.append(segment_path(self._folder, self.number), _framed(frame, self._size), sync=sync)
+        self._disk.append(self._path, _framed(frame, self._size), sync=sync)
         self._size += len(frame)
 
 

@@ -87,9 +87,8 @@ def digests_of(page: Partials) -> list[int]:
     """Return the digest of each check in a result page."""
     states, offsets = page.states[0], page.offsets.tolist()
     digests = [0] * len(page.number)
-    for group, limb, digit in zip(
-        *(x.tolist() for x in (states.group, states.limb, states.digit)), strict=True
-    ):
+    groups, limbs, digits = states.group.tolist(), states.limb.tolist(), states.digit.tolist()
+    for group, limb, digit in zip(groups, limbs, digits, strict=True):
         if limb < 2:  # Higher digits of 32 bits vanish modulo 2**64; the last ones are counts.
             digests[bisect_right(offsets, group) - 1] += digit << 32 * limb
     return [each & WORD for each in digests]

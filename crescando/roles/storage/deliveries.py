@@ -67,6 +67,9 @@ LARGE_BYTES = 4096
 RECENT_MAX = 64
 """The number of shape lists that stay decoded."""
 
+ALLOWED_MAX = 256
+"""The number of shapes for which the verdict of their table's rules is kept."""
+
 StageChunk = Callable[[ChunkEntry, ProcessId, int, int, Scope], None]
 
 MALFORMED = "the operation's payload is malformed"
@@ -117,11 +120,14 @@ class DeliveryDecoder:
         self._transaction_refusal = transaction_refusal
         self._with_rules: dict[int, TableSchema] = {}
         self._absent: set[int] = set()
+        self._allowed: dict[int, Shape] = {}
+        """By id, the shapes of writes that the current rules allow even outside a commit."""
 
     def set_tables(
         self, tables: Sequence[TableSchema], stores: Callable[[int], bool], dropped: Iterable[int] = ()
     ) -> None:
         """Record new definitions, and which of those tables this process `stores`."""
+        self._allowed.clear()
         for table in (*dropped, *(each.id for each in tables)):
             self._with_rules.pop(table, None)
             self._absent.discard(table)
@@ -135,14 +141,19 @@ class DeliveryDecoder:
     def _broken_rule(self, shape: Shape, *, in_commit: bool = False) -> tuple[str, str] | None:
         """Return the kind and message of the failure if the rules of its table forbid a write."""
         schema = self._with_rules.get(shape.table)
-        if schema is None or shape.kind is _READ_KIND:
+        if schema is None or shape.kind is _READ_KIND or id(shape) in self._allowed:
             return None
         if shape.schema_version != schema.version:
             return "schema", f"table {schema.name!r} was altered"
         if reason := unwritable(schema, shape):
             return "invalid" if schema.view or schema.followed else "schema", reason
-        if not in_commit and needs_commit(shape, schema):
+        if in_commit:
+            return None
+        if needs_commit(shape, schema):
             return "invalid", f"a write to table {schema.name!r} must verify its constraints in a commit"
+        if len(self._allowed) >= ALLOWED_MAX:
+            self._allowed.clear()
+        self._allowed[id(shape)] = shape
         return None
 
     def _refuse(self, sender: ProcessId, number: int, at: int, scope: Scope, kind: str, reason: str) -> None:

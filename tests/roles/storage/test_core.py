@@ -710,3 +710,15 @@ def test_what_cycles_take_decides_how_many_operations_share_the_next_one() -> No
 
 def test_a_cycle_that_waited_for_a_core_is_no_reason_to_share_less() -> None:
     assert entering(worked_s=0.0005, took_s=5.0) > 100
+
+
+def test_a_write_that_was_allowed_is_refused_once_its_table_is_locked() -> None:
+    desk, with_rules = Desk(), msgspec.structs.replace(CONFIG.tables[0], has_rules=True)
+    desk.core.arrivals.set_tables([with_rules], lambda _: True)
+    desk.deliver(ALICE, 1, add(1, 1), add(1, 2))
+    assert [each for results in desk.run() for each in counts(results)] == [(1, 0), (2, 0)]
+
+    desk.core.arrivals.set_tables([msgspec.structs.replace(with_rules, locked_by=BOB)], lambda _: True)
+    desk.deliver(ALICE, 3, add(1, 1))
+
+    assert [(each.number, each.kind) for results in desk.run() for each in results.failed] == [(3, "schema")]
