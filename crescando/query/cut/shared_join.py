@@ -1,7 +1,7 @@
 """A cut whose only fragment is the whole query, as a shared join."""
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
@@ -11,6 +11,7 @@ from crescando.expressions.binder.template import Params
 from crescando.query.cut.plan import CutPlan
 from crescando.query.execute.direct import DECLINED
 from crescando.query.execute.joins.binding import JoinTemplate
+from crescando.query.execute.joins.by_key import Attempts
 from crescando.query.execute.joins.fallback import FALLBACK_ERRORS, UnshareableError
 from crescando.query.execute.joins.local import LocalJoin
 from crescando.query.execute.joins.plan import join_lines, planned
@@ -50,6 +51,12 @@ def as_one_join(written: plan.Query, rewritten: Rewritten | None) -> JoinTemplat
     return template
 
 
+class _KeyedReads(DirectReads):
+    """The read of a join that could be lookups instead; see `joins.by_key`."""
+
+    may_be_lookups: ClassVar[bool] = True
+
+
 class SharedJoin(CutPlan):
     """It is cut further if storage declines the join, or if fragments move fewer bytes than copies."""
 
@@ -59,7 +66,8 @@ class SharedJoin(CutPlan):
 
     def __init__(self, context: PlanContext, whole: AnalyticPlan, template: JoinTemplate) -> None:
         super().__init__(context, whole)
-        self.template = template
+        self.template, self._attempts = template, Attempts()
+        self.has_plain_result = template.has_plain_result and not self.functions
         if template.returns_all_rows:
             self.capped = twin = self._capped_twin()
             twin.template = template.capped()
@@ -74,7 +82,21 @@ class SharedJoin(CutPlan):
         if (sizes := self._statistics.known_sizes(self.template.schemas)) is None:
             return None
         bound, parameters, finish = self.template.bind(self.timed_values(params), sizes)
-        return DirectReads(((bound.shape, parameters),), (finish,))
+        kind = _KeyedReads if bound.by_key is not None and self._attempts.is_due() else DirectReads
+        return kind(((bound.shape, parameters),), (finish,))
+
+    def answer_now(self, session: Dispatcher, params: tuple[Any, ...]) -> Answer | None:
+        """See `SqlPlan.answer_now`."""
+        if (sizes := self._statistics.known_sizes(self.template.schemas)) is None:
+            return None
+        try:
+            bound, parameters, finish = self.template.bind(self.timed_values(params), sizes)
+            outcome = None if bound.by_key is None else bound.by_key.read(session, parameters)
+            answer = None if outcome is None else finish(outcome)
+        except DECLINED:
+            answer = None
+        self._attempts.note(has_succeeded=answer is not None)
+        return answer
 
     def _may_be_cut(self, params: Params) -> bool:
         """Return whether fragments that are joins themselves are an alternative to copies."""

@@ -3,7 +3,7 @@
 import copy
 from collections.abc import Sequence, Sized
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NoReturn, Self
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
 import msgspec
 import numpy as np
@@ -56,6 +56,8 @@ class DirectReads(msgspec.Struct):
 
     reads: Reads
     finishers: Sequence[Finish[Answer]]
+    may_be_lookups: ClassVar[bool] = False
+    """Whether the next execution should try `SqlPlan.answer_now`, even if this one runs a program."""
 
     def answer(self, outcomes: Sequence[ReadOutcome], run: StatementRun | None) -> Answer | None:
         """Return the query's result. Without a `run`, return None instead of taking long."""

@@ -98,7 +98,7 @@ def _scan(plan: SqlPlan, first: SqlPlan, dispatcher: Dispatcher, params: Any) ->
         return None
     direct, scan = begun
     outcomes = scan._value or (yield scan)  # A short scan has completed in the caller's thread.
-    plan.was_direct = scan.is_lookup and plan.has_plain_result
+    plan.was_direct = plan.has_plain_result and (scan.is_lookup or direct.may_be_lookups)
     return None if outcomes is None else (yield Finish(direct, outcomes))
 
 

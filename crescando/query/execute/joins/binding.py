@@ -33,6 +33,7 @@ from crescando.expressions.expression import Call, Expr, Placeholder, connect, i
 from crescando.expressions.parameters import Rebind, Slot, fill
 from crescando.query.execute.bounds import row_bounds
 from crescando.query.execute.groups import GroupClauses
+from crescando.query.execute.joins.by_key import KeyJoin
 from crescando.query.execute.joins.columns import JoinBinder, tables_of
 from crescando.query.execute.joins.fallback import UnshareableError
 from crescando.query.execute.joins.query import Body, JoinQuery
@@ -151,6 +152,11 @@ class BoundJoin(JoinRead):
         """The shape that may read a later state."""
         return replace(self.shape, floats=True)
 
+    @cached_property
+    def by_key(self) -> KeyJoin | None:
+        """Its lookups, if it names its first rows by a unique key."""
+        return KeyJoin.of(self.shape, self.root, self.schemas, len(self.slots))
+
     def local_ranges(self, parameters: tuple[Any, ...]) -> Ranges:
         """Return ranges that send an execution to the one process with all its rows, if its filters name one.
 
@@ -215,6 +221,11 @@ class JoinTemplate:
     def returns_all_rows(self) -> bool:
         """Whether storage returns every joined row, so that the result can be streamed."""
         return self._groups is None and not (self.query.has_limit or self.query.wanted)
+
+    @property
+    def has_plain_result(self) -> bool:
+        """See `SqlPlan.has_plain_result`."""
+        return self._groups is None or self._groups.is_plain
 
     @property
     def needs_all_rows(self) -> bool:
