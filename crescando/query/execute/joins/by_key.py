@@ -9,7 +9,7 @@ usual, which also reports any error.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, repeat
+from itertools import chain, compress, repeat
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -35,8 +35,8 @@ from crescando.expressions.parameters import literal_type
 from crescando.roles.protocol.requests import ReadOutcome
 from crescando.schema import DataType, TableSchema
 
-ROWS_MAX = 256
-"""A join with more rows is left to a program."""
+ROWS_MAX, STRING_LENGTH_MAX = 256, 1 << 20
+"""A join with more rows, or with longer strings in total, is left to a program."""
 
 
 class _Link(NamedTuple):
@@ -112,6 +112,7 @@ class KeyJoin:
             read = read_of(relation, [key], [is_listed])
             padding = [(None,) * len(read.projections)] if is_left else []
             self._steps.append(_Step(read, indexes[probe.column], padding))
+        self._are_textual = [each.type.is_textual for each in outputs]
         self._tests = [prepare_term(each, indexes) for each in tests]
         self._outputs = [
             indexes[each.column] if isinstance(each, ColumnRef) else prepare_term(each, indexes)
@@ -145,6 +146,9 @@ class KeyJoin:
             for each in self._outputs
         ]
         if Cause in map(type, chain.from_iterable(columns)):
+            return None
+        strings = chain.from_iterable(compress(columns, self._are_textual))
+        if sum(map(len, filter(None, strings))) > STRING_LENGTH_MAX:
             return None
         return outcome_of(self._shape, list(zip(*columns, strict=True)) or [()] * len(rows), first.position)
 

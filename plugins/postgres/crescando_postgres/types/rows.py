@@ -52,8 +52,8 @@ def data_rows(
     """
     if len(fields) == 0:  # The answer still has a column.
         return _header(b"D", 6, 0) * len(range(len(answer))[start:stop])
-    if not (start or is_reversed) and stop is None and (encoded := _of_tuples(answer, fields, formats, zone)):
-        return encoded
+    if not (start or is_reversed) and stop is None and (few := _of_tuples(answer, fields, formats, zone)):
+        return few
     stored = None if is_reversed else stored_columns(answer, start, stop)
     if stored and (encoded := compiled_rows(stored, fields, formats, zone)):
         return encoded
