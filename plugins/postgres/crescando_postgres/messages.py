@@ -165,7 +165,7 @@ def _target(body: bytes, name: str) -> tuple[int, str]:
 
 def parse_describe(body: bytes) -> tuple[int, str]:
     """``STATEMENT`` or ``PORTAL``, and its name."""
-    return _target(body, "Describe")
+    return (PORTAL, "") if body == b"P\0" else _target(body, "Describe")
 
 
 def parse_close(body: bytes) -> tuple[int, str]:
@@ -175,6 +175,8 @@ def parse_close(body: bytes) -> tuple[int, str]:
 
 def parse_execute(body: bytes) -> tuple[str, int]:
     """The portal and the row limit, which is 0 for all rows."""
+    if body == b"\0\0\0\0\0":  # What drivers usually send.
+        return "", 0
     portal, offset = _string(body, 0, "Execute")
     if len(body) != offset + 4:
         raise _malformed("Execute")
