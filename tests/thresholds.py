@@ -40,6 +40,7 @@ LOWERED = {
     "query.execute.interpreter.operators": {"_VALUES_MAX": 4},
     "query.execute.interpreter.vectors": {"ROWS_MAX": 256, "VALUES_MAX": 4_096, "_COMPARED_ROWS_MAX": 4},
     "query.execute.joins.binding": {"_UNCHECKED_BYTES_MAX": 256},
+    "query.execute.joins.by_key": {"ROWS_MAX": 16},
     "query.execute.joins.copies": {"LARGE_BYTES": 256, "WHOLE_BYTES_MAX": 2_048},
     "query.execute.joins.distributed.planner": {"KEPT_ROWS": 16, "KEPT_BYTES": 0},
     "query.execute.joins.distributed.estimates": {"_SAMPLED_ROWS": 8},
