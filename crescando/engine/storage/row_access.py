@@ -308,7 +308,7 @@ _LONG = object()
 """Stands for strings that are too long."""
 
 
-def codes_of(dictionary: Dictionary | None, values: Values) -> Sequence[int | None]:
+def codes_of(dictionary: Dictionary | None, values: Sequence[Any]) -> Sequence[int | None]:
     """Replace strings by their codes, and by None if they have none."""
     if dictionary is None:
         return values

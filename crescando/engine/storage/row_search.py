@@ -83,7 +83,7 @@ class RowSearch(ColumnAccess):
         *,
         as_codes: bool,
     ) -> None:
-        super().__init__(table, [*(x.column for x in (*tests, *sorts)), *outputs], as_codes=as_codes)
+        super().__init__(table, [*(column for column, _ in (*tests, *sorts)), *outputs], as_codes=as_codes)
         self._tests, self._outputs, self._string_bytes_max = tests, outputs, string_bytes_max
         self._compared = [x.column for x in tests if x.kind == POINTS and x.column in self._strings]
         lead, self.is_ordered = tests[0], bool(sorts)

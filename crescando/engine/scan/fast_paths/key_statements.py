@@ -201,7 +201,7 @@ class KeyStatement:
                 may_index=may_index,
             )
             if found is None or (self._test is None and self._outputs is None):
-                return found and found.rows
+                return None if found is None else found.rows
             if (computed := self._compute(found.rows, [parameters] * len(found.rows))) is None:
                 return None
             if len(found.rows) < n_wanted or len(computed[0]) >= n_needed:

@@ -102,7 +102,8 @@ class Conditions:
                 Condition(Test(tested.column, RANGE), partial(_ends, tested.type, (*comparisons,)))
             )
             self.leads.append(self.tests[-1])
-        self.sorts, self.limit = list[SortKey](), None
+        self.sorts: list[SortKey] = []
+        self.limit: int | None = None
         if ordered is not None and ordered.limit is not None and ordered.order:
             self._add_order(ordered, ordered.limit)
         self.leads.sort(key=lambda each: not self.is_declared(each))

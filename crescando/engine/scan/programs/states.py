@@ -94,7 +94,7 @@ class TableState(TableSnapshot):
         self._depths = depths
         self._zones: dict[int, int] = {}
         self._held: list[Any] = []
-        words, handles = [len(self.segments), 0], []
+        words, handles = [len(self.segments), 0], list[tuple[object, int, bool]]()
         for segments in live.segments:
             for segment in segments:
                 if not segment.n_rows:
