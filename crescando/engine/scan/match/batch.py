@@ -133,7 +133,7 @@ class BatchMatcher:
         if plan.fixes_key:
             located = locate_group(self._table, group)
         else:
-            located = look_up_group(self._table, group, len(group.members) / self._n_operations)
+            located = look_up_group(self._table, group, self._n_operations)
         if located is not None:
             self.located[index] = located
             if is_read_only:

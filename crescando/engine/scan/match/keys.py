@@ -33,6 +33,9 @@ ROWS_PER_KEY = 256
 _SEARCHED_OPERATIONS, _MATCHES_MAX = 32, 1 << 11
 """So many operations share a search of indexes, and a limit on their matches."""
 
+_SCANS_PER_OPERATION, _SCANS_PER_GROUP_MAX = 1 / 4, 8
+"""What a group adds to a shared scan, in scans of a single operation."""
+
 _NONE: I64 = np.zeros(0, np.int64)
 
 
@@ -125,13 +128,14 @@ def _by_segment(segments: list[Segment], places: I64) -> dict[Segment, tuple[I64
     return pairs
 
 
-def look_up_group(table: ScanTable, group: ShapeGroup, share: float) -> Located | None:
-    """Return the rows that indexes find for a group, which is a `share` of its cycle; None for a scan."""
+def look_up_group(table: ScanTable, group: ShapeGroup, n_in_cycle: int) -> Located | None:
+    """Return the rows that indexes find for a group of a cycle, or None if it should be scanned."""
     lookup, n_operations = group.lookup, len(group.members)
     if lookup is None or not is_worth_locating(table, n_operations):
         return None
     segments, operations = [*table.all_segments()], group.members.rows()
     counts, places = list[int](), list[int]()
+    share = max(n_operations / n_in_cycle, min(n_operations * _SCANS_PER_OPERATION, _SCANS_PER_GROUP_MAX))
     for start in range(0, n_operations, _SEARCHED_OPERATIONS):
         part = operations[start : start + _SEARCHED_OPERATIONS]
         # The first part that fails ends the search, so it stands for all the later ones.
