@@ -188,7 +188,7 @@ class ShapePlan:
 def make_plan(shape: Shape, schema: TableSchema) -> ShapePlan:
     """Validate and plan a shape. Raises `StaleShape` or `StatementError`, as `validate_shape` does."""
     validate_shape(shape, schema)
-    conjuncts = () if shape.where is None else tuple(_flatten(shape.where))
+    conjuncts = () if shape.where is None else tuple(flattened([shape.where], "and"))
     assigned = {assignment.column for assignment in shape.assignments} | set(shape.columns)
     used = assigned.union(*(columns_of(term) for term in terms_of(shape)))
     paths = _column_paths(conjuncts)
@@ -259,10 +259,15 @@ def calls_in(terms: Iterable[Term]) -> Iterator[Apply]:
                 yield node
 
 
-def _flatten(term: Term) -> list[Term]:
-    if isinstance(term, Apply) and term.op == "and":
-        return [part for argument in term.args for part in _flatten(argument)]
-    return [term]
+def flattened(terms: Iterable[Term], op: str) -> list[Term]:
+    """Replace each application of AND or OR by its arguments, at any depth."""
+    found, pending = list[Term](), list(terms)[::-1]
+    while pending:
+        if isinstance(term := pending.pop(), Apply) and term.op == op:
+            pending += term.args[::-1]
+        else:
+            found.append(term)
+    return found
 
 
 def _column_paths(conjuncts: tuple[Term, ...]) -> list[tuple[ColumnPath, frozenset[int]]]:

@@ -1210,8 +1210,6 @@ class ScanEngine:
             return Explained(fault=str(fault))
         with np.errstate(all="ignore"):
             found = explain(table, plan, parameters, self._evaluator, self._block_rows)
-        lookups = self._index_steps(table, plan, parameters)
-        found = replace(found, steps=(*lookups, *found.steps))
         if not plan.is_read:
             return found
         reason = executors.reason_for_cycle(plan, table, is_long=self._chooser.is_long(shape), is_alone=True)
@@ -1222,19 +1220,12 @@ class ScanEngine:
             if isinstance(program, str):
                 reason = program
             else:
-                found = replace(found, program=(*lookups, *program.steps), listing=program.listing)
+                found = replace(found, program=program.steps, listing=program.listing)
         if reason is None:
             return replace(
                 found, executor="a prepared program; in a crowd of reads, a cycle", is_program=True
             )
         return replace(found, executor=f"a cycle, since {reason}")
-
-    def _index_steps(self, table: ScanTable, plan: ShapePlan, parameters: tuple[Any, ...]) -> list[str]:
-        from crescando.engine.scan.lookups.conditions import Conditions
-        from crescando.engine.scan.lookups.description import index_steps
-
-        leads = () if plan.fixes_key or plan.is_insert else Conditions.of(plan, is_ordered=True).leads
-        return [*index_steps(table, leads, parameters)]
 
     def _explain_join(self, shape: JoinShape, table: ScanTable, parameters: tuple[Any, ...]) -> Explained:
         found = Explained("join", table.schema.name, table.n_rows, kernels=kernels.active(), is_program=True)

@@ -23,7 +23,7 @@ from crescando.compute.kernels.lookups import (
 )
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Shape, Sort, Term
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.plan import PATHS_MAX, ShapePlan, calls_in, comparison_of, n_nodes
+from crescando.engine.plan import PATHS_MAX, ShapePlan, calls_in, comparison_of, flattened, n_nodes
 from crescando.engine.scan.match.keys import compare_physically, exact_interval
 from crescando.engine.storage.index_keys import IndexKey, key_of_result
 from crescando.engine.storage.row_access import Values
@@ -33,7 +33,8 @@ from crescando.schema import DataType, TableSchema
 
 LEADS_MAX = 4
 
-_FUNCTION_NODES_MAX = 32
+_NODES_MAX = 64
+"""A larger expression is left to a scan."""
 
 _Comparisons = tuple[tuple[str, Parameter], ...]
 
@@ -82,7 +83,7 @@ class Conditions:
         if keys is not None:
             self.tests.append(Condition(Test(keys, POINTS), itemgetter(-1)))
         ranges: dict[ColumnRef, list[tuple[str, Parameter]]] = {}
-        rest = list(conjuncts[PATHS_MAX:])
+        rest, implied = list(conjuncts[PATHS_MAX:]), list[Condition]()
         for term in conjuncts[:PATHS_MAX]:
             match comparison_of(term):
                 case (ColumnRef(column, kind), "=" | "in", given) if _are_points(column, kind, given):
@@ -95,6 +96,7 @@ class Conditions:
                     computed.append(Condition(Test(column, COMPUTED), values, function))
                     rest.append(term)
                 case _:
+                    implied += _implied_range(term)
                     rest.append(term)
         self.rest, self.leads = tuple(rest), [*self.tests, *computed]
         for tested, comparisons in ranges.items():
@@ -102,6 +104,8 @@ class Conditions:
                 Condition(Test(tested.column, RANGE), partial(_ends, tested.type, (*comparisons,)))
             )
             self.leads.append(self.tests[-1])
+        self.tests += implied
+        self.leads += implied
         self.sorts: list[SortKey] = []
         self.limit: int | None = None
         if ordered is not None and ordered.limit is not None and ordered.order:
@@ -148,6 +152,30 @@ def _is_range(column: int, kind: DataType, op: str, given: Parameter) -> bool:
     return column >= 0 and op != "in" and not (kind.is_textual or given.type.is_textual)
 
 
+def _implied_range(term: Term) -> list[Condition]:
+    """Return a test of the column that every alternative of an OR bounds, as in ``(a, b) > (?, ?)``."""
+    if not (isinstance(term, Apply) and term.op == "or") or n_nodes(term) > _NODES_MAX:
+        return []
+    alternatives: list[dict[ColumnRef, _Comparisons]] = []
+    for alternative in flattened([term], "or"):
+        alternatives.append(own := {})
+        for conjunct in flattened([alternative], "and"):
+            match comparison_of(conjunct):
+                case (ColumnRef(column, kind) as tested, op, given) if _is_range(column, kind, op, given):
+                    own[tested] = (*own.get(tested, ()), (op, given))
+    for tested in alternatives[0]:
+        if all(tested in each for each in alternatives):
+            hull = partial(_hull, tested.type, [each[tested] for each in alternatives])
+            return [Condition(Test(tested.column, RANGE), hull)]
+    return []
+
+
+def _hull(kind: DataType, alternatives: Sequence[_Comparisons], parameters: Values) -> tuple[int, int]:
+    intervals = [_ends(kind, each, parameters) for each in alternatives]
+    lows, highs = zip(*([x for x in intervals if x[0] <= x[1]] or [(1, 0)]), strict=True)
+    return min(lows), max(highs)
+
+
 def _is_indexable(function: Apply, given: Parameter) -> bool:
     """Return whether an expression has one column, and a bounded cost that does not depend on a plug-in."""
     columns, constants = columns_of(function), parameters_in((function,))
@@ -155,7 +183,7 @@ def _is_indexable(function: Apply, given: Parameter) -> bool:
         len(columns) == 1
         and min(columns) >= 0
         and compare_physically(function.type, given.type)
-        and n_nodes(function) <= _FUNCTION_NODES_MAX
+        and n_nodes(function) <= _NODES_MAX
         and not any(each.many or each.type.is_float for each in constants)
         and not (has_call([function]) or any(each.op in GROWING for each in calls_in([function])))
     )

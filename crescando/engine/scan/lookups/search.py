@@ -7,6 +7,7 @@ Benchmark for the thresholds: ``bench-lookups``.
 """
 
 from collections.abc import Sequence
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -14,7 +15,7 @@ import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, KEY_MAX
 from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, POINTS, RANGE, UNINDEXED
-from crescando.compute.statement.owned_ranges import NONE, WHOLE, coverage
+from crescando.compute.statement.owned_ranges import PART, WHOLE, coverage
 from crescando.engine.scan.lookups.conditions import Condition, Conditions
 from crescando.engine.storage import index_keeper
 from crescando.engine.storage.index_keeper import IndexKeeper
@@ -232,10 +233,11 @@ def _intervals(table: ScanTable, condition: Condition, parameters: Values) -> tu
 
 def segments_in(table: ScanTable, scope: Scope) -> list[Segment] | None:
     """Return the segments of a scope, or None if it has only a part of a key range."""
-    found: list[Segment] = []
-    for key_range, segments in zip(table.ranges, table.segments, strict=True):
-        if (covered := coverage(scope, key_range)) == WHOLE:
-            found += segments
-        elif covered != NONE:
-            return None
-    return found
+    numbers = _ranges_in(table.ranges, scope)
+    return None if numbers is None else [each for number in numbers for each in table.segments[number]]
+
+
+@lru_cache(maxsize=256)
+def _ranges_in(ranges: Scope, scope: Scope) -> list[int] | None:
+    covered = [coverage(scope, each) for each in ranges]
+    return None if PART in covered else [number for number, each in enumerate(covered) if each == WHOLE]

@@ -4,7 +4,7 @@ Nothing is executed: the matchers are built as for a batch of one, and selectivi
 In a larger batch the engine may choose differently.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -21,6 +21,7 @@ from crescando.compute.statement.row_keys import with_row_key
 from crescando.compute.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
 from crescando.engine.base import AccessPath, Explained
 from crescando.engine.plan import ColumnPath, ComputedPath, ShapePlan, n_nodes
+from crescando.engine.scan.lookups.conditions import Condition, Conditions
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.sampling import TableSample
@@ -88,13 +89,32 @@ def explain(
     else:
         step, rest, passing, tester = "scan every row", plan.conjuncts, 1.0, ""
         chosen = AccessPath(_conjunction(rest, names), "scan", NODE_COST * sum(map(n_nodes, rest)) or 1.0)
-    steps, blocks = [step], [block.n_rows for block in table.blocks(block_rows or size)]
+    leads = () if plan.fixes_key else Conditions.of(plan, is_ordered=True).leads
+    steps = [*index_steps(table, leads, parameters), step]
+    blocks = [block.n_rows for block in table.blocks(block_rows or size)]
     if rest:
         tester = "numexpr" if is_fused(rest, round(passing * max(blocks, default=0))) else "numpy"
         steps.append(f"filter with {tester}: {_conjunction(rest, names)}")
     steps.extend(output_steps(plan.shape, names))
     unused = sorted((each for each in paths.values() if each.text != chosen.text), key=lambda each: each.cost)
     return Explained(*head, len(blocks), (chosen, *unused), kernel_set, "", tuple(steps), tester)
+
+
+def index_steps(
+    table: ScanTable, leads: Iterable[Condition], parameters: tuple[object, ...]
+) -> Iterator[str]:
+    """Yield a step for each of some conditions that has an index at present."""
+    names = {column.id: column.name for column in with_row_key(table.schema).columns}
+    for lead in leads:
+        key = lead.key(parameters)
+        indexes = [each.indexes[key.name] for each in table.all_segments() if key.name in each.indexes]
+        if indexes:
+            subject = names[key.column] if key.function is None else render(key.function, names)
+            n_rows, n_bytes = sum(each.n_covered for each in indexes), sum(each.n_bytes for each in indexes)
+            yield (
+                f"if few rows match, look them up in the index on {table.schema.name} ({subject}): "
+                f"{n_rows:,} rows, {n_bytes / 2**20:,.1f} MiB"
+            )
 
 
 def output_steps(shape: Shape, names: dict[int, str]) -> Iterator[str]:

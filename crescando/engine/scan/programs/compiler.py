@@ -247,7 +247,12 @@ class Compiler:
         reverse = RelationJoin("semi", rows.relation, (column,), (join.probes[index],), None)
         pause = Pause(reverse, rows.translator)
         self._add_producer(rows, pause.finish)
-        rows.translator, rows.source, rows.tests = self._translator(), pause.source, []
+        rows.translator, rows.source, rows.tests, rows.required_keys = (
+            self._translator(),
+            pause.source,
+            [],
+            [],
+        )
         pause.resume(rows.translator)
         return _Restriction(reverse, pause.keys)
 
@@ -264,7 +269,8 @@ class Compiler:
             if number == rows.relation.number:
                 keys = partial(scanned.found, index, rows.translator.column(term))
                 rows.tests.append(own.key_test(column, keys))
-                rows.required_keys.append((column, keys))
+                if not term.type.is_float:  # An index has their order keys instead of their bits.
+                    rows.required_keys.append((column, keys))
 
     def _group(self, grouped: Grouped, restriction: _Restriction | None) -> HeldGroups:
         rows, held = self._scan(grouped.relation, restriction), HeldGroups()
@@ -326,7 +332,8 @@ class Compiler:
         )
         if isinstance(source, StoredTable) and not self._sample.members:
             code.choose = partial(self._filters[rows.relation.number].chosen_zones, joins=rows.required_keys)
-        self._stages.append(ScanStage(code, rows.relation.number, isinstance(source, StoredTable)))
+        joined = [column for column, _ in rows.required_keys]
+        self._stages.append(ScanStage(code, rows.relation.number, isinstance(source, StoredTable), joined))
         self._n_bytes += code.n_bytes
         return code
 

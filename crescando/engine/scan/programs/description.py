@@ -7,7 +7,8 @@ from typing import NamedTuple
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.statement.relations import split_id
 from crescando.engine.join_plan import columns_in
-from crescando.engine.scan.match.explain import output_steps, render
+from crescando.engine.scan.lookups.conditions import Conditions
+from crescando.engine.scan.match.explain import index_steps, output_steps, render
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.compiler import Outline
 from crescando.engine.scan.programs.disassembler import disassemble, instructions
@@ -73,6 +74,7 @@ class _Describer:
             own = self._outline.filters[stage.relation]
             n_rows = self._binding.states[own.key].n_rows
             n_selected = min(own.estimate(self._binding)[0], n_rows)
+            yield from self._index_steps(stage)
             yield f"scan {self._source(stage)}: the selected zones have {n_selected:,} of {n_rows:,} rows"
             for step, terms in (("test stored columns", own.tested), ("filter", own.residual)):
                 if terms:
@@ -83,6 +85,13 @@ class _Describer:
             if words[ops.OPERATION] in _EVALUATIONS and position in stage.code.subjects:
                 subject = self._subject(stage, stage.code.subjects[position])
                 yield f"{_EVALUATIONS[words[ops.OPERATION]]}: {subject}"
+
+    def _index_steps(self, stage: ScanStage) -> Iterator[str]:
+        own, binding = self._outline.filters[stage.relation], self._binding
+        table = binding.states[own.key].table
+        leads = Conditions.of(own.plan, is_ordered=not binding.is_join).leads if own.plan else []
+        leads += [Conditions(table.schema, (), keys=each).leads[0] for each in stage.joined_columns]
+        return index_steps(table, leads, binding.parameters)
 
     def _source(self, stage: ScanStage) -> str:
         return self._schemas[stage.relation].name if stage.is_stored else "the result of an earlier scan"

@@ -3,7 +3,7 @@
 Benchmarks for the thresholds: ``bench-joins`` and ``bench-dashboards``.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -18,7 +18,7 @@ from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.compute.kernels.program_columns import estimate
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.fallible import fallible_parts
-from crescando.engine.plan import ComputedPath, ShapePlan
+from crescando.engine.plan import ComputedPath, ShapePlan, flattened
 from crescando.engine.scan.match import monotonic
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.intervals import (
@@ -78,7 +78,7 @@ class TableFilter:
     """
 
     def __init__(self, key: int, table: ScanTable, plan: ShapePlan | None) -> None:
-        self._plan = plan
+        self.plan = plan
         self._narrowing: Narrowing | None = None
         self.key, self._indexes = key, descriptor_indexes(table.types)
         self._columns = {index: column for column, index in self._indexes.items()}
@@ -168,7 +168,7 @@ class TableFilter:
             return None
         if self._narrowing is None:
             self._narrowing = Narrowing(
-                self.key, state.table.schema, self._plan, is_ordered=not binding.is_join
+                self.key, state.table.schema, self.plan, is_ordered=not binding.is_join
             )
         return self._narrowing.zones(binding, joins)
 
@@ -241,17 +241,6 @@ class TableFilter:
             keys = sample.column(self._columns[words[first + ops.COLUMN]]).data
             is_tested &= (keys >= words[first + ops.LOW]) & (keys <= words[first + ops.HIGH])
         return (int(np.count_nonzero(passes & is_tested)) + 0.5) / (int(np.count_nonzero(is_tested)) + 0.5)
-
-
-def flattened(terms: Iterable[Term], op: str) -> list[Term]:
-    """Replace each application of AND or OR by its arguments, at any depth."""
-    found, pending = list[Term](), list(terms)[::-1]
-    while pending:
-        if isinstance(term := pending.pop(), Apply) and term.op == op:
-            pending += term.args[::-1]
-        else:
-            found.append(term)
-    return found
 
 
 def _comparison(term: Term) -> tuple[ColumnRef, str, Parameter] | None:

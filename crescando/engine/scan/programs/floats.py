@@ -8,8 +8,8 @@ from crescando.compute import kernels
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.products import multiply_exactly
 from crescando.compute.statement.shape import Apply, Term
+from crescando.engine.plan import flattened
 from crescando.engine.scan.programs.assembler import Assembler
-from crescando.engine.scan.programs.filters import flattened
 from crescando.engine.scan.programs.parts import Operand, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.schema import DataType

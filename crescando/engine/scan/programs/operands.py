@@ -23,13 +23,12 @@ from crescando.compute.statement.relations import split_id
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.join_plan import indexes_in
 from crescando.engine.join_rules import all_of
-from crescando.engine.plan import n_nodes
+from crescando.engine.plan import flattened, n_nodes
 from crescando.engine.scan.programs import teams
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear, constant, wrapped
 from crescando.engine.scan.programs.binding import Binding, Slots
 from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, with_room
-from crescando.engine.scan.programs.filters import flattened
 from crescando.engine.scan.programs.intervals import Strings, are_comparable, interval_of, listed_keys
 from crescando.engine.scan.programs.parts import Form, Operand, Part, plain_operand
 from crescando.engine.scan.programs.scans import ProgramScan

@@ -32,11 +32,15 @@ def produce(run: ScanRunner, finish: Callable[[ProgramScan], None], binding: Bin
 
 
 class ScanStage(NamedTuple):
-    """A scan of a relation. Unless it `is_stored`, it reads the rows or groups of an earlier scan."""
+    """A scan of a relation. Unless it `is_stored`, it reads the rows or groups of an earlier scan.
+
+    An index on one of its `joined_columns` can narrow it.
+    """
 
     code: Code
     relation: int
     is_stored: bool
+    joined_columns: list[int]
 
 
 class Program(msgspec.Struct):

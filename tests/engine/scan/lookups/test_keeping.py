@@ -59,6 +59,7 @@ def count(reader, where, *values):
         "SELECT count(*) FROM t WHERE owner BETWEEN 7 AND 9",
         "SELECT id FROM t ORDER BY owner DESC, id LIMIT 5",
         "SELECT id FROM t WHERE owner > 70 AND name <> '' ORDER BY owner, id LIMIT 5",
+        "SELECT id FROM t WHERE (owner, id) > (70, 0) ORDER BY owner, id LIMIT 5",
         "SELECT id, upper(name) FROM t ORDER BY owner, id LIMIT 5",
         "SELECT id FROM t WHERE lower(name) = 'name 7'",
         "SELECT count(*) FROM t a JOIN t b ON b.owner = a.id WHERE a.name = 'Name 7'",
@@ -72,6 +73,7 @@ def test_a_repeated_lookup_gets_an_index(store, sql):
     assert counter(store, "indexes") == 1
     assert 0 < counter(store, "index_bytes") <= 6 * N_ROWS
     assert not is_read or store.sql(sql).rows() == first.rows()
+    assert "look them up in the index on t (" in str(store.sql(f"EXPLAIN {sql}").rows())
 
 
 def test_a_declared_index_is_built_at_its_first_use(store):

@@ -57,6 +57,7 @@ class Statements:
         else:
             forms += [(f"{column} {random.choice(('<', '<=', '>', '>='))} ?", values[:1])]
             forms += [(f"{column} BETWEEN ? AND ?", sorted(values)[:2]), (f"{column} IS NOT NULL", [])]
+            forms += [(f"({column}, id) {random.choice('<>')} (?, ?)", [values[0], random.randrange(600)])]
         return random.choice(forms)
 
     def where(self, n_least=1):

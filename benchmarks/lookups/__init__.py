@@ -1,0 +1,1 @@
+"""The selective statements of an application against PostgreSQL, and the workloads that suit no index."""
