@@ -14,9 +14,10 @@ from unittest.mock import patch
 
 import pytest
 
+from crescando.engine import index_keeper
 from crescando.engine.scan.lookups import search
 from crescando.engine.scan.match import keys
-from crescando.engine.storage import index_builds, index_keeper, index_keys, indexes, row_search
+from crescando.engine.storage import index_builds, index_keys, indexes, row_search
 
 LOWERED = {
     index_keeper: {"INDEXED_ROWS_MIN": 0, "SCANS_PER_BUILD": 0, "SCANS_PER_COMPUTED_BUILD": 0},

@@ -11,7 +11,7 @@ import numpy as np
 import crescando
 from benchmarks.report import progress
 from benchmarks.reuse import without_reuse
-from crescando.engine.storage import index_keeper
+from crescando.engine import index_keeper
 
 N_COLUMNS = 100
 

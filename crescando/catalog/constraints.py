@@ -173,7 +173,7 @@ class Reference(Struct, frozen=True, array_like=True):
 
 
 class Index(Struct, frozen=True, array_like=True):
-    """A ``CREATE INDEX``, which is recorded for reflection and builds nothing.
+    """A ``CREATE INDEX``, which is recorded for reflection, and lets storage index its first key at once.
 
     `elements` holds the SQL of its keys and `where` that of its predicate, with names quoted as in `Check`.
     A key may end with its sort order. `method` is empty for a B-tree. `classes` is empty, or has the operator

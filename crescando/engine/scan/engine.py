@@ -59,6 +59,7 @@ from crescando.compute.statement.shape import (
     Shape,
     reads_other_table,
 )
+from crescando.engine import index_keeper
 from crescando.engine.atomic_writes import Trial, as_executed, rejections_of
 from crescando.engine.base import (
     Cancelled,
@@ -87,7 +88,6 @@ from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.launcher import Launcher, Read
 from crescando.engine.scan.programs.memos import Memos
 from crescando.engine.scan.shapes import Shapes
-from crescando.engine.storage import index_keeper
 from crescando.engine.table_versions import TableVersions
 from crescando.engine.write_results import Count, Written
 from crescando.errors import InvariantError, QueryMemoryError, StatementError

@@ -2,5 +2,5 @@
 
 Entry point: `table.ScanTable`.
 Reading order: segment, locator, segment_set, table, row_access, snapshot, export.
-For indexes: indexes, index_keys, index_builds, row_search, index_keeper.
+For indexes: indexes, index_keys, index_builds, row_search.
 """

@@ -1,23 +1,30 @@
 """What an index maps to rows: the order keys or codes of a column, or the results of a function of it."""
 
 from collections.abc import Hashable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.columns.sequential_codes import SequentialCodes
 from crescando.compute.columns.sort_keys import I64, order_keys
-from crescando.compute.expressions.constants import Constants
-from crescando.compute.expressions.evaluate import evaluate
 from crescando.compute.expressions.frame import RowFrame, Selection
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.row_hash import hash_row, hash_rows
-from crescando.compute.functions.vectors import interpreted
 from crescando.compute.guard import GUARD, call_with
 from crescando.compute.statement.shape import Apply
 from crescando.engine.plan import calls_in
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.segment_set import SegmentSet
+
+if TYPE_CHECKING:
+    from crescando.compute.expressions.constants import Constants
+    from crescando.compute.expressions.evaluate import evaluate
+    from crescando.compute.functions.vectors import interpreted
+else:
+    lazy_import(globals(), "crescando.compute.expressions.constants", "Constants")
+    lazy_import(globals(), "crescando.compute.expressions.evaluate", "evaluate")
+    lazy_import(globals(), "crescando.compute.functions.vectors", "interpreted")
 
 STEP_ROWS, COMPUTED_STEP_ROWS, INTERPRETED_STEP_ROWS, STEP_BYTES = 1 << 17, 1 << 14, 1 << 10, 1 << 20
 """The most rows, and string bytes, whose keys take a few milliseconds."""

@@ -29,9 +29,9 @@ from crescando.compute.columns.system_columns import (
 from crescando.compute.expressions.values import new_dictionary
 from crescando.compute.statement.load_steps import REMOVALS, Begin, LoadWrite
 from crescando.compute.statement.partition import position_rule
+from crescando.engine.index_keeper import IndexKeeper
 from crescando.engine.storage import segment_set
 from crescando.engine.storage.dictionary_upkeep import DictionaryUpkeep
-from crescando.engine.storage.index_keeper import IndexKeeper
 from crescando.engine.storage.row_key_columns import RowKeyTypes
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
 from crescando.engine.storage.segment_set import SEGMENT_ROWS_MIN, SMALL_ROWS, NewColumns, SegmentSet

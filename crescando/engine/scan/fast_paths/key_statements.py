@@ -31,12 +31,11 @@ from crescando.compute.statement.shape import (
     Term,
     column_of,
 )
-from crescando.engine import paging
+from crescando.engine import index_keeper, paging
 from crescando.engine.base import Partials, Rows
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.fast_paths.key_lists import KeyList
 from crescando.engine.scan.results import ResultBuilder
-from crescando.engine.storage import index_keeper
 from crescando.engine.storage.row_access import (
     ROWS_MAX,
     STRING_BYTES_MAX,

@@ -16,9 +16,9 @@ import numpy as np
 from crescando.compute.columns.sort_keys import I64, KEY_MAX
 from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, POINTS, RANGE, UNINDEXED
 from crescando.compute.statement.owned_ranges import PART, WHOLE, coverage
+from crescando.engine import index_keeper
+from crescando.engine.index_keeper import IndexKeeper
 from crescando.engine.scan.lookups.conditions import Condition, Conditions
-from crescando.engine.storage import index_keeper
-from crescando.engine.storage.index_keeper import IndexKeeper
 from crescando.engine.storage.index_keys import IndexKey
 from crescando.engine.storage.row_access import STRING_BYTES_MAX, Values, codes_of
 from crescando.engine.storage.row_search import Matches, RowSearch

@@ -17,6 +17,7 @@ from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.compute.kernels.program_columns import estimate
 from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine import index_keeper
 from crescando.engine.fallible import fallible_parts
 from crescando.engine.plan import ComputedPath, ShapePlan, flattened
 from crescando.engine.scan.match import monotonic
@@ -29,7 +30,6 @@ from crescando.engine.scan.programs.intervals import (
     listed_keys,
 )
 from crescando.engine.scan.programs.teams import variants_of
-from crescando.engine.storage import index_keeper
 from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 

@@ -7,7 +7,7 @@ import pytest
 
 import crescando
 from crescando.client.memory.pool import POOL
-from crescando.engine.storage import index_keeper
+from crescando.engine import index_keeper
 from tests.compute.compiled import using
 
 N_ROWS = 200_000
@@ -73,7 +73,7 @@ def test_a_repeated_lookup_gets_an_index(store, sql):
     assert counter(store, "indexes") == 1
     assert 0 < counter(store, "index_bytes") <= 6 * N_ROWS
     assert not is_read or store.sql(sql).rows() == first.rows()
-    assert "look them up in the index on t (" in str(store.sql(f"EXPLAIN {sql}").rows())
+    assert "look them up in the index on t (" in str(store.sql(f"EXPLAIN VERBOSE {sql}").rows())
 
 
 def test_a_declared_index_is_built_at_its_first_use(store):

@@ -151,12 +151,12 @@ def _forgetting_updates(behind):
     return lambda self, n_rows: (rows := behind(self, n_rows))[rows >= self.n_covered]
 
 
-def _forgetting_nulls(caught_up):
-    return lambda self, n_rows, keyed, keys, nulls: caught_up(self, n_rows, keyed, keys, nulls[:0])
+def _forgetting_earlier_keys(caught_up):
+    return lambda self, *rows: caught_up(SegmentIndex(self.column, self.n_covered, self.main), *rows)
 
 
 @pytest.mark.parametrize(
-    ("name", "fault"), [("behind", _forgetting_updates), ("caught_up", _forgetting_nulls)]
+    ("name", "fault"), [("behind", _forgetting_updates), ("caught_up", _forgetting_earlier_keys)]
 )
 def test_a_planted_fault_in_catching_up_is_found(name, fault, monkeypatch):
     monkeypatch.setattr(SegmentIndex, name, fault(getattr(SegmentIndex, name)))

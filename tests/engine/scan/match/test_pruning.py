@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from crescando.compute.statement.shape import ColumnRef
+from crescando.engine import index_keeper
 from crescando.engine.scan.match import batch, comparisons, group, pruning
-from crescando.engine.storage import index_keeper
 from crescando.schema import DataType
 from crescando.types import RING_MAX, KeyRange
 from tests.engine import differential
