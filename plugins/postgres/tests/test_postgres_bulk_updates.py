@@ -260,3 +260,51 @@ def test_statements_of_any_length_share_one_entry_of_the_statistics(both):
         psycopg.ClientCursor(ours).execute(f"{statement} AND n <> 12345", parameters)
     query = """SELECT calls FROM pg_stat_statements WHERE query LIKE 'UPDATE "items" SET "flag"%AND n <>%'"""
     assert ours.execute(query).fetchall() == [(3,)]
+
+
+EXPRESSIONS = {
+    "price": ["coalesce(d.price, 0) * 1.5 + n", "round(d.price / 3, 1)", "greatest(d.price, items.big)"],
+    "amount": ["d.amount * items.big", "nullif(d.amount, 7) - 0.25", "d.amount::float8"],
+    "ratio": ["d.ratio / 2 + n", "least(d.ratio, 1)"],
+    "big": ["d.big / 7 % 5", "CASE WHEN d.big > items.big THEN d.big ELSE 0 END", "length(d.big::text)"],
+    "flag": ["NOT d.flag OR n = 2", "d.flag IS NULL"],
+    "note": ["upper(d.note) || code", "concat(d.note, id)", "(d.note LIKE 'W%%')::text", "d.note::char(3)"],
+    "day": ["d.day + id", "date_trunc('month', d.day)"],
+    "at": ["d.at + interval '1 month'", "least(d.at, '2019-05-06')", "d.at::date"],
+    "span": ["d.span * 2", "-d.span"],
+    "ref": ["coalesce(d.ref, token)"],
+    "doc": ["d.doc || '[1]'", "d.doc -> 'a'", "jsonb_build_object('x', d.doc)"],
+}
+
+
+def test_a_listed_value_can_be_an_operand(both):
+    rng = Random(4)
+    for column, expressions in EXPRESSIONS.items():
+        for expression in expressions:
+            statement, parameters = with_values(rng, "id", list(range(2, 14)), [column])
+            assert_same(both, statement.replace(f"= d.{column} FROM", f"= {expression} FROM"), parameters)
+
+
+def test_constraints_and_generated_columns_apply(both, rewritten):
+    for each in both:
+        each.execute("""
+            CREATE TABLE notes (item int REFERENCES items ON UPDATE CASCADE, body text,
+                size int GENERATED ALWAYS AS (length(body)) STORED CHECK (size < 5));
+            CREATE UNIQUE INDEX ON notes (lower(body));
+            INSERT INTO notes SELECT i, i FROM generate_series(1, 12) i""")
+    statements = [
+        f"""UPDATE notes SET body = {case("WHEN item = {0} THEN 'b{0}'")} ELSE body END""",
+        f"""UPDATE notes SET body = {case("WHEN item = {0} THEN 'B'")} ELSE body END""",
+        f"""UPDATE notes SET body = {case("WHEN item = {0} THEN 'long {0}'")} END""",
+        f"UPDATE notes SET item = v FROM {PAIRS} d (k, v) WHERE item = k",
+        f"UPDATE notes SET item = v / 5 FROM {PAIRS} d (k, v) WHERE item = k",
+        f"UPDATE items SET id = v + 100 FROM {PAIRS} d (k, v) WHERE id = k",
+    ]
+    try:
+        for statement in statements:
+            assert_same(both, statement)
+            assert_same(both, "SELECT * FROM notes")
+    finally:
+        for each in both:
+            each.execute("DROP TABLE notes")
+    assert len(rewritten) == len(statements)
