@@ -52,7 +52,8 @@ def data_rows(
     """
     if len(fields) == 0:  # The answer still has a column.
         return _header(b"D", 6, 0) * len(range(len(answer))[start:stop])
-    if not (start or is_reversed) and stop is None and (few := _of_tuples(answer, fields, formats, zone)):
+    is_whole = not (start or is_reversed) and stop is None
+    if is_whole and has_tuples(answer) and (few := _of_tuples(answer, fields, formats, zone)):
         return few
     stored = None if is_reversed else stored_columns(answer, start, stop)
     if stored and (encoded := compiled_rows(stored, fields, formats, zone)):
@@ -73,9 +74,7 @@ def data_rows(
 
 
 def _of_tuples(answer: Answer, fields: Sequence[ResultField], formats: Sequence[int], zone: str) -> bytes:
-    """Encode the rows of a lookup from their stored values. Return nothing for any other result."""
-    if not has_tuples(answer):
-        return b""
+    """Encode the rows of a lookup from their stored values. Return nothing if lists are faster."""
     encoders, n_slow = _stored_encoders(answer.types, tuple(fields), tuple(formats), zone)
     rows, width = answer.stored_rows(), len(encoders)
     if rows[1:] and len(rows) * n_slow > _SLOW_VALUES_MAX:
