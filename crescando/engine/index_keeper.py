@@ -70,7 +70,7 @@ class Account(msgspec.Struct, eq=False):
     is_kept : bool
         Whether some have been built and not dropped.
     sample : ndarray
-        The sorted keys of `n_sampled` rows, taken when the table had `n_rows`.
+        The sorted keys of `n_sampled` rows, of which `n_nulls` have none, taken when the table had `n_rows`.
     """
 
     table: int
@@ -86,6 +86,7 @@ class Account(msgspec.Struct, eq=False):
     is_clustered: bool = False
     sample: I64 | None = None
     n_sampled: int = 1
+    n_nulls: int = 0
     n_rows: int = 0
 
 
@@ -150,14 +151,22 @@ class IndexKeeper:
             found = self._accounts[table, key.name] = Account(table, key, self._now, self._now)
         return found
 
-    def share(self, table_id: int, table: SegmentSet, key: IndexKey, low: I64, high: I64) -> float:
-        """Estimate the share of the rows with keys in some closed intervals. A single hit counts as none."""
+    def share(
+        self, table_id: int, table: SegmentSet, key: IndexKey, intervals: tuple[I64, I64] | None
+    ) -> float:
+        """Estimate the share of rows with keys in some closed intervals, or with none. One hit counts as 0."""
         account, n_rows = self._account(table_id, key), table.n_stored
         if account.sample is None or not account.n_rows // 2 <= n_rows <= 2 * account.n_rows:
             _take_sample(account, table)
         assert account.sample is not None
-        counts = account.sample.searchsorted(high, "right") - account.sample.searchsorted(low)
-        return max(int(counts.clip(0).sum()) - 1, 0) / account.n_sampled
+        if intervals is None:
+            n_hits = account.n_nulls
+        else:
+            low, high = intervals
+            n_hits = int(
+                (account.sample.searchsorted(high, "right") - account.sample.searchsorted(low)).clip(0).sum()
+            )
+        return max(n_hits - 1, 0) / account.n_sampled
 
     def on_served(self, table_id: int, key: IndexKey, n_saved: float) -> None:
         """Record that an index has saved the scan of some rows."""
@@ -310,12 +319,17 @@ def _take_sample(account: Account, table: SegmentSet) -> None:
     step = max(n_rows // min(SAMPLED_ROWS, key.step_rows(table)), 1) | 1
     rows = {each: np.arange(0, each.n_rows, step) for each in table.all_segments()}
     try:
-        parts = [key.read(table, segment, own).keys for segment, own in rows.items()]
+        parts = [key.read(table, segment, own) for segment, own in rows.items()]
     except index_keys.FailingKeyError:
         parts = []
-    keys = np.concatenate([np.zeros(0, np.int64), *parts])
+    keys = np.concatenate([np.zeros(0, np.int64), *(each.keys for each in parts)])
+    account.n_nulls = sum([len(each.nulls) for each in parts])
     n_ascents = np.count_nonzero(keys[1:] > keys[:-1])
     account.is_clustered = key.function is None and bool(
         n_ascents > 8 * np.count_nonzero(keys[1:] < keys[:-1])
     )
-    account.sample, account.n_sampled, account.n_rows = np.sort(keys), sum(map(len, rows.values())), n_rows
+    account.sample, account.n_sampled, account.n_rows = (
+        np.sort(keys),
+        sum(map(len, rows.values())) or 1,
+        n_rows,
+    )

@@ -18,9 +18,9 @@ ENTRY_ROW_BITS = 20
 FINGERPRINT_FACTOR, FINGERPRINT_SHIFT = 0x2545_F491_4F6C_DD1D, 32 + ENTRY_ROW_BITS
 """A fingerprint is the key times the first, shifted right by the second as an unsigned word."""
 
-POINTS, RANGE, COMPUTED, ANY = range(4)
+POINTS, RANGE, COMPUTED, NULLS, ANY = range(5)
 """The kinds of tests. The first three have a list of keys, the ends of an interval, and the keys of a
-function's results, which only an index knows. The last accepts every row."""
+function's results, which only an index knows. The others accept the rows with NULL, and all rows."""
 
 DESCENDING, NULLS_FIRST = 1, 2
 """The flags of a sort key."""

@@ -47,6 +47,7 @@ from crescando.compute.kernels.lookups import (
     N_ENTRIES,
     N_KEYED,
     N_RUNS,
+    NULLS,
     NULLS_FIRST,
     POINTS,
     RANGE,
@@ -54,6 +55,7 @@ from crescando.compute.kernels.lookups import (
     RUNS,
     UNINDEXED,
 )
+from crescando.compute.kernels.requests import helper, request_kernel
 from crescando.compute.kernels.rows import (
     BASE,
     DATA,
@@ -80,10 +82,8 @@ from crescando.compute.kernels.rows_compiled import (
     code_of,
     column_of,
     emit,
-    helper,
     pack_rows,
     parse_tokens,
-    request_kernel,
     row_is_dead,
     row_is_null,
     sequential_code,
@@ -219,7 +219,7 @@ def _prepare_tests(search: int, dictionaries: int) -> Any:
     for j in range(load_i64(kinds)):
         if _item(kinds, j) == RANGE:
             is_possible &= _item(test, 0) <= _item(test, 1)
-        elif _item(kinds, j) != ANY:
+        elif _item(kinds, j) in (POINTS, COMPUTED):
             form = field(field(search, _COLUMNS), 6 * j + 6)
             dictionary = _item(dictionaries, form) if form >= 0 and _item(kinds, j) == POINTS else 0
             if dictionary and not field(dictionary, TABLE):
@@ -243,9 +243,11 @@ def _order_key(search: int, j: int, column: int, row: int) -> Any:
 @helper
 def _passes(search: int, j: int, test: int, row: int) -> Any:
     kind = _item(field(search, _KINDS), j)
-    if kind >= COMPUTED:
+    if kind in (COMPUTED, ANY):
         return True
     column = column_of(field(search, _SEGMENT), field(search, _COLUMNS), j)
+    if kind == NULLS:
+        return row_is_null(column, row)
     key = _order_key(search, j, column, row)
     if kind == RANGE:
         is_wanted = _item(test, 0) <= key <= _item(test, 1)
@@ -385,6 +387,8 @@ def _search_run(search: int, run: int) -> Any:
     test, kind = field(search, _TESTS), _item(field(search, _KINDS), 0)
     if kind == RANGE:
         return _search_interval(search, run, _item(test, 0), _item(test, 1))
+    if kind == NULLS:
+        return _search_nulls(search, run)
     if kind == ANY:
         if not _search_interval(search, run, _KEY_MIN, _KEY_MAX):
             return False

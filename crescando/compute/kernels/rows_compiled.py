@@ -11,11 +11,10 @@ length, and its value is its address. The kernels keep the GIL: they are brief, 
 array meanwhile.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import numpy as np
-from numba import njit, types
+from numba import types
 
 from crescando.compute.kernels.addresses import (
     add,
@@ -43,7 +42,7 @@ from crescando.compute.kernels.addresses import (
     widen_float,
 )
 from crescando.compute.kernels.base import I64, U8
-from crescando.compute.kernels.jit import OPTIONS
+from crescando.compute.kernels.requests import helper, request_kernel
 from crescando.compute.kernels.rows import (
     ALIVE,
     BASE,
@@ -110,23 +109,6 @@ _NULL, _ARRAY = -4, -5
 
 TOKEN, COLUMN_BYTES, SEGMENT_BYTES = 16, 3 * 16, 4 * 16
 """The bytes of one token, and of the tokens of a request's column and segment."""
-
-_MESSAGE = types.Bytes(types.uint8, 1, "C", readonly=True)
-_OPTIONS = {**OPTIONS, "nogil": False}
-
-
-def helper(function: Any) -> Any:
-    """Declare a function of int64 arguments, which is compiled once and only if a kernel is not cached."""
-    options: dict[str, Any] = {**_OPTIONS, "no_cpython_wrapper": True, "no_rewrites": True, "_nrt": False}
-    dispatcher: Any = njit(**options)(function)
-    arguments, resolve = (types.int64,) * function.__code__.co_argcount, dispatcher.get_call_template
-    # By default, numba compiles a further version for each constant argument.
-    dispatcher.get_call_template = lambda given, keywords: resolve(arguments, keywords)
-    return dispatcher
-
-
-def request_kernel(result: Any) -> Callable[[Callable[..., Any]], Any]:
-    return njit([result(_MESSAGE)], cache=True, **_OPTIONS)
 
 
 @helper

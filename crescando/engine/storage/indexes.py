@@ -115,6 +115,11 @@ class SegmentIndex:
         parts = self.main.candidates(low, high), self.recent.candidates(low, high), self.behind(n_rows)
         return sorted_distinct(np.concatenate(parts))
 
+    def null_candidates(self, n_rows: int) -> I64:
+        """Like `candidates`, for NULL."""
+        nulls = [each.entries[each.n_keyed :].astype(np.int64) for each in (self.main, self.recent)]
+        return sorted_distinct(np.concatenate((*nulls, self.behind(n_rows))))
+
     def caught_up(self, n_rows: int, keyed: I64, keys: I64, nulls: I64) -> SegmentIndex:
         """Return an index that covers `n_rows`, given the live rows of `behind` with keys and with NULL."""
         recent, order = self.recent, keys.argsort()

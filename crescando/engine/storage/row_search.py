@@ -13,7 +13,7 @@ import numpy as np
 from crescando.compute import kernels
 from crescando.compute.columns.sequential_codes import SequentialCodes
 from crescando.compute.columns.sort_keys import I64, order_keys
-from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, POINTS, RANGE, UNINDEXED
+from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, NULLS, POINTS, RANGE, UNINDEXED
 from crescando.compute.kernels.rows import ROW_BITS, STALE, TOO_MUCH
 from crescando.engine.storage.locator import TAIL_ROWS
 from crescando.engine.storage.row_access import UNENCODABLE, ColumnAccess, Values, codes_of, read_places
@@ -153,7 +153,7 @@ class RowSearch(ColumnAccess):
         for _, *values in operations:
             keys = [self._keys(table, test, own) for test, own in zip(self._tests, values, strict=True)]
             n_before = len(places)
-            for number, segment in enumerate(segments if all(map(len, keys)) else ()):
+            for number, segment in enumerate(segments):
                 rows = self._passing(segment, self._candidates(segment, name, keys[0]), keys)
                 if len(places) + len(rows) > n_matches_max:
                     return Matches(TOO_MUCH)
@@ -171,6 +171,8 @@ class RowSearch(ColumnAccess):
     def _candidates(self, segment: Segment, name: Hashable, keys: I64) -> I64:
         lead, n_rows = self._tests[0], segment.n_rows
         if (index := segment.indexes.get(name)) is not None:
+            if lead.kind == NULLS:
+                return index.null_candidates(n_rows)
             low, high = (keys[:1], keys[1:]) if lead.kind == RANGE else (keys, keys)
             return index.candidates(low, high, n_rows)
         if lead.kind != POINTS:
@@ -182,7 +184,9 @@ class RowSearch(ColumnAccess):
 
     def _passing(self, segment: Segment, rows: I64, keys: Sequence[I64]) -> I64:
         for (column, kind), wanted in zip(self._tests, keys, strict=True):
-            if len(rows) and kind != COMPUTED:
+            if len(rows) and kind == NULLS:
+                rows = rows[~segment.valid[column][rows]] if column in segment.valid else rows[:0]
+            elif len(rows) and kind != COMPUTED:
                 found = order_keys(segment.data[column][rows])
                 passes = (
                     (found >= wanted[0]) & (found <= wanted[1]) if kind == RANGE else np.isin(found, wanted)

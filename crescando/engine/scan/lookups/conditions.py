@@ -16,6 +16,7 @@ from crescando.compute.kernels.lookups import (
     ANY,
     COMPUTED,
     DESCENDING,
+    NULLS,
     NULLS_FIRST,
     POINTS,
     RANGE,
@@ -83,7 +84,7 @@ class Conditions:
         if keys is not None:
             self.tests.append(Condition(Test(keys, POINTS), itemgetter(-1)))
         ranges: dict[ColumnRef, list[tuple[str, Parameter]]] = {}
-        rest, implied = list(conjuncts[PATHS_MAX:]), list[Condition]()
+        rest, implied, flags = list(conjuncts[PATHS_MAX:]), list[Condition](), list[Condition]()
         for term in conjuncts[:PATHS_MAX]:
             match comparison_of(term):
                 case (ColumnRef(column, kind), "=" | "in", given) if _are_points(column, kind, given):
@@ -95,6 +96,8 @@ class Conditions:
                     values = partial(_keys_of_results, _listed(given))
                     computed.append(Condition(Test(column, COMPUTED), values, function))
                     rest.append(term)
+                case _ if (fixed := _without_constants(term)) is not None:
+                    flags.append(fixed)
                 case _:
                     implied += _implied_range(term)
                     rest.append(term)
@@ -104,12 +107,14 @@ class Conditions:
                 Condition(Test(tested.column, RANGE), partial(_ends, tested.type, (*comparisons,)))
             )
             self.leads.append(self.tests[-1])
-        self.tests += implied
+        self.tests += (*implied, *flags)
         self.leads += implied
         self.sorts: list[SortKey] = []
         self.limit: int | None = None
         if ordered is not None and ordered.limit is not None and ordered.order:
             self._add_order(ordered, ordered.limit)
+        # Few rows usually have a flag only if it marks pending work, for which an order is the better lead.
+        self.leads += [each for each in flags if self._has_numbers(each.test.column)]
         self.leads.sort(key=lambda each: not self.is_declared(each))
         del self.leads[LEADS_MAX:]
         if keys is not None:
@@ -127,8 +132,12 @@ class Conditions:
         self.sorts = [*_sort_keys(outputs, shape.order)][:SORTS_MAX]
         if self.sorts:
             self.limit, column = limit.index, self.sorts[0].column
-            if all(each.test.column != column for each in self.tests):
+            if all(each.test.column != column or each.function for each in self.leads):
                 self.leads.append(Condition(Test(column, ANY), _no_values))
+
+    def _has_numbers(self, column_id: int) -> bool:
+        column = self._schema.column_by_id(column_id)
+        return column is not None and not column.type.is_textual
 
     def is_declared(self, lead: Condition) -> bool:
         """Return whether an index or a key of the schema begins with a column, or with a function of it."""
@@ -150,6 +159,20 @@ def _are_points(column: int, kind: DataType, given: Parameter) -> bool:
 
 def _is_range(column: int, kind: DataType, op: str, given: Parameter) -> bool:
     return column >= 0 and op != "in" and not (kind.is_textual or given.type.is_textual)
+
+
+def _without_constants(term: Term) -> Condition | None:
+    """Return the test for a Boolean column, for its negation, or for whether a column is NULL."""
+    match term:
+        case Apply("is_null", (ColumnRef(column),)) if column >= 0:
+            return Condition(Test(column, NULLS), _no_values)
+        case Apply("not", (Apply("is_null", (ColumnRef(column),)),)) if column >= 0:
+            return Condition(Test(column, RANGE), lambda _: (KEY_MIN, KEY_MAX))
+        case ColumnRef(column) | Apply("is_true", (ColumnRef(column),)):
+            return Condition(Test(column, RANGE), lambda _: (1, 1))
+        case Apply("not" | "is_false", (ColumnRef(column),)):
+            return Condition(Test(column, RANGE), lambda _: (0, 0))
+    return None
 
 
 def _implied_range(term: Term) -> list[Condition]:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, KEY_MAX
-from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, POINTS, RANGE, UNINDEXED
+from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, NULLS, POINTS, RANGE, UNINDEXED
 from crescando.compute.statement.owned_ranges import PART, WHOLE, coverage
 from crescando.engine import index_keeper
 from crescando.engine.index_keeper import IndexKeeper
@@ -213,7 +213,7 @@ def _is_selective(
     for each in tests:
         if each.test.kind != ANY and each.test.column >= 0:
             share = keeper.share(
-                table.schema.id, table, each.key(parameters), *_intervals(table, each, parameters)
+                table.schema.id, table, each.key(parameters), _intervals(table, each, parameters)
             )
             if each is tests[0] and share > LEAD_SHARE_MAX:
                 return False
@@ -222,8 +222,10 @@ def _is_selective(
     return search.is_ordered
 
 
-def _intervals(table: ScanTable, condition: Condition, parameters: Values) -> tuple[I64, I64]:
+def _intervals(table: ScanTable, condition: Condition, parameters: Values) -> tuple[I64, I64] | None:
     (column, kind), values = condition.test, condition.values(parameters)
+    if kind == NULLS:
+        return None
     if kind == RANGE:
         return np.array(values[:1], np.int64), np.array(values[1:], np.int64)
     dictionary = None if kind == COMPUTED else table.dictionaries.get(column)

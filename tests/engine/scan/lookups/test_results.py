@@ -9,7 +9,7 @@ import pytest
 
 import crescando
 from crescando.compute.columns.sort_keys import KEY_MAX, KEY_MIN
-from crescando.compute.kernels.lookups import ANY, COMPUTED, POINTS, RANGE
+from crescando.compute.kernels.lookups import ANY, COMPUTED, NULLS, POINTS, RANGE
 from crescando.engine.storage import indexes, segment_set
 from crescando.engine.storage.indexes import SegmentIndex
 from tests.compute.compiled import using
@@ -51,7 +51,7 @@ class Statements:
     def condition(self):
         random, column = self.random, self.random.choice("aabfs")
         values = [self.value(column, may_be_null=False) for _ in range(3)]
-        forms = [(f"{column} = ?", values[:1]), (f"{column} IN (?, ?, ?)", values)]
+        forms = [(f"{column} = ?", values[:1]), (f"{column} IN (?, ?, ?)", values), (f"{column} IS NULL", [])]
         if column == "s":
             forms += [("lower(s) = ?", [values[0].lower()]), ("s <> ?", values[:1])]
         else:
@@ -126,14 +126,14 @@ def small_segments(monkeypatch):
 def test_statements_agree_with_sqlite(seed, drops, partitions):
     with using("numba"), all_indexed(drops=drops) as n_served:
         compare_with_sqlite(3 * seed + drops + partitions, scaled(400, 2_000), storages=partitions)
-    assert all(n_served[each] for each in (POINTS, RANGE, COMPUTED, ANY))
+    assert all(n_served[each] for each in (POINTS, RANGE, NULLS, COMPUTED, ANY))
 
 
 def test_statements_agree_with_sqlite_without_compiled_kernels(monkeypatch):
     monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")
     with using("numpy"), all_indexed() as n_served:
         compare_with_sqlite(0, 300)
-    assert all(n_served[each] for each in (POINTS, RANGE, COMPUTED))
+    assert all(n_served[each] for each in (POINTS, RANGE, NULLS, COMPUTED))
 
 
 @pytest.mark.parametrize("seed", range(scaled(2, 40)))
