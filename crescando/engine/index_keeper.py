@@ -154,7 +154,7 @@ class IndexKeeper:
     def share(
         self, table_id: int, table: SegmentSet, key: IndexKey, intervals: tuple[I64, I64] | None
     ) -> float:
-        """Estimate the share of rows with keys in some closed intervals, or with none. One hit counts as 0."""
+        """Estimate the share of rows with keys in closed intervals, or with none. One hit counts as 0."""
         account, n_rows = self._account(table_id, key), table.n_stored
         if account.sample is None or not account.n_rows // 2 <= n_rows <= 2 * account.n_rows:
             _take_sample(account, table)

@@ -265,7 +265,7 @@ def join_written(parts: Sequence[Written]) -> Written:
 
 def split_written(written: Written, page_bytes: int) -> list[Written]:
     """Split a result into pages with about `page_bytes` of returned rows, keeping write batches whole."""
-    if not any(remark.returned for remark in written.remarks):
+    if len(written) == 1 or not any(remark.returned for remark in written.remarks):
         return [written]
     sizes = np.zeros(len(written), np.int64)
     for remark in written.remarks:

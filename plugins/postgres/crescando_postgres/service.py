@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import crescando
 from crescando.cluster.nodes.server.systemd import notify
 from crescando.common.logs import get_logger
+from crescando.composition.runtime.huge_pages import code_in_huge_pages
 from crescando.composition.runtime.interpreter import share_heap
 from crescando.errors import ClosedError, CrescandoError, DiskError, OperationError, StatementError
 from crescando_postgres.server import Server, new_event_loop
@@ -79,7 +80,8 @@ def serve(server: Server, stop: Stop, on_ready: Callable[[], object], *, is_embe
     # One loop saves two changes of thread per statement. A cluster's client needs its own, to answer pings
     # while a large statement is evaluated.
     if is_embedded:
-        server.store.run_in_loop(run()).result()
+        with code_in_huge_pages():
+            server.store.run_in_loop(run()).result()
     else:
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(run())

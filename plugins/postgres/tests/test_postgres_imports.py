@@ -18,7 +18,8 @@ SERVICES = """
     client.data.arrow client.data.printing client.data.room client.futures.waiting client.futures.workers
     client.execution.copied_rows client.execution.outages client.execution.sql_types
     client.locks.listing client.locks.questions client.locks.table client.locks.statements.load_locks
-    client.memory.host_memory client.memory.pool query.usage composition.runtime.interpreter
+    client.memory.host_memory client.memory.pool query.usage
+    composition.runtime.huge_pages composition.runtime.interpreter
     cluster.embedded cluster.nodes.server.systemd cluster.served cluster.service_monitor
     cluster.session.inspection
 """
