@@ -68,22 +68,17 @@ class SegmentIndex:
         What the kernel receives: the handle of the descriptor, and then the rows that writers have noted.
     """
 
-    __slots__ = ("_n_noted_max", "column", "main", "n_covered", "recent", "request")
+    __slots__ = ("_n_noted_max", "column", "main", "n_bytes", "n_covered", "recent", "request")
 
     def __init__(self, column: int, n_covered: int, main: Run = EMPTY_RUN, recent: Run = EMPTY_RUN) -> None:
         self.column, self.n_covered, self.main, self.recent = column, n_covered, main, recent
         self._n_noted_max = max(int(CHANGED_SHARE * n_covered), CHANGED_ROWS_MIN)
+        self.n_bytes = sum([each.entries.nbytes + each.fences.nbytes for each in (main, recent)])
         descriptor, words = Descriptor(), [n_covered]
         for entries, n_keyed, fences, shift in main, recent:
             words += descriptor.hold(entries), n_keyed, len(entries), descriptor.hold(fences), shift
         descriptor.publish(words)
         self.request: list[object] = [descriptor.handle]
-
-    @property
-    def n_bytes(self) -> int:
-        """Its approximate memory."""
-        runs = sum([each.entries.nbytes + each.fences.nbytes for each in (self.main, self.recent)])
-        return runs + 40 * len(self.request)
 
     def copy(self) -> SegmentIndex:
         """Return an index for another segment with the same rows."""

@@ -54,7 +54,7 @@ class KeyExecutor:
         runs = self._runs(operations, tables, captured)
         n_done = n_dirty = 0
         for index, (statement, table, run) in enumerate(runs):
-            if table.is_untidy:
+            if not (index and table is runs[index - 1][1]) and table.is_untidy:
                 table.compact()
             n_changed = statement.execute(table, run, results)
             if n_changed is None:
