@@ -68,10 +68,9 @@ class UpdateOrDelete(WritePlan):
         is_simple = self.schema.declared_key and not (self._computed or self.functions)
         if not (is_simple and isinstance(dispatcher, TransactionDispatcher)):
             return None
-        values = self.values(params)
-        if (results := self.subqueries.results_now(dispatcher, values, self.schema)) is None:
+        if (results := self.subqueries.results_now(dispatcher, params, self.schema)) is None:
             return None
-        plan, values = self.specialized(ParamValues({**values, **results}))
+        plan, values = self.specialized(ParamValues({**self.values(params), **results}))
         return plan._submit(dispatcher, values, dispatcher.atomic_statements, needs_handle)
 
     def request(self, params: Any) -> Request:

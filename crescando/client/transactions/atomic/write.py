@@ -171,10 +171,8 @@ def send_unless_locked(session: Dispatcher, request: Request, send: Callable[[],
 
 
 def _involved_tables(session: Dispatcher, request: Request) -> list[int]:
-    tables = []
-    for schema in {
-        id(x.schema): x.schema for x in (request, *request.steps) if x.schema is not None
-    }.values():
+    tables, schemas = [], [request.schema, *[each.schema for each in request.steps]]
+    for schema in {id(each): each for each in schemas if each is not None}.values():
         tables += [schema.id, *[each.id for each in _relatives(session, schema)]]
     return tables
 

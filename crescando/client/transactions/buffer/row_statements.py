@@ -390,7 +390,7 @@ def row_statement(layout: TableLayout, request: Request) -> RowStatement | None:
     shape, steps = request.shape, request.steps
     key: Hashable = id(shape)
     if steps:
-        if request.arbiters is None or len(steps) > 1 or type(steps[0].parameters) is not Row:
+        if request.arbiters is None or len(steps) > 1 or not isinstance(steps[0].parameters, Row):
             return None
         key = key, id(steps[0].shape), request.arbiters.keys
     elif type(request.parameters) is not Row if shape.columns else request.arbiters:
