@@ -13,10 +13,10 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses, sort_and_slice
-from crescando.client.execution.local_rows import sorted_rows
 from crescando.common.lazy import lazy_import
 from crescando.compute import guard
 from crescando.compute.expressions.states import States
+from crescando.compute.scalar.ordering import sorted_rows
 from crescando.compute.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.expressions.values.columns import concatenate

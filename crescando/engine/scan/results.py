@@ -7,16 +7,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import numpy as np
 
 from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.operations import OperationArrays
 from crescando.compute.statement.row_errors import MEMORY_DENIED
 from crescando.compute.statement.shape import Operation, column_of
+from crescando.engine import paging
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.paging import PAGE_BYTES
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.row_pages import Outputs, RowPage
 from crescando.engine.write_batches import WriteBatchFailures
 from crescando.engine.write_results import Rejection, Remark, Written, join_written, split_written
 from crescando.errors import QueryMemoryError
@@ -45,6 +48,7 @@ class ResultBuilder:
             ProcessId, tuple[list[int], list[int], list[int], Scope, list[int], list[Remark]]
         ] = {}
         """By sender, the fields of the `Written` of `add_counts`."""
+        self._row_pages: dict[tuple[ProcessId, Outputs], RowPage] = {}
 
     def fail(self, members: OperationArrays, local: int, kind: str, text: str) -> None:
         """Report that the member at index `local` was not executed. This fails its write batch, if any."""
@@ -87,6 +91,21 @@ class ResultBuilder:
         """Report the result of a read that was executed outside a cycle."""
         self._parts[sender][type(result) is Partials].append(result)
         self._n_pages += 1
+
+    def add_rows(
+        self, reads: Sequence[Operation], outputs: Outputs, counts: list[int], rows: list[tuple[Any, ...]]
+    ) -> bool:
+        """Like `add`, for reads of one sender with their numbers of the rows; False if they exceed a page."""
+        n_bytes = 8 * len(rows) * len(outputs[1]) + len(msgspec.msgpack.encode(rows))
+        if rows and n_bytes > paging.PAGE_BYTES:
+            return False
+        key = reads[0].sender, outputs
+        if key in self._row_pages and self._row_pages[key].n_bytes + n_bytes > paging.PAGE_BYTES:
+            self.add(key[0], self._row_pages.pop(key).finish())
+        if key not in self._row_pages:
+            self._row_pages[key] = RowPage(outputs)
+        self._row_pages[key].add(reads, counts, rows, n_bytes)
+        return True
 
     def add_sum(self, sender: ProcessId, result: Partials) -> None:
         """Like `add`, for a single integer sum."""
@@ -138,7 +157,9 @@ class ResultBuilder:
             cells, n = np.array(numbers + positions + steps + counts, np.int64), len(numbers)
             heads = cells[:n], cells[n : 2 * n], cells[2 * n : 3 * n]
             self._parts[sender][2].append(Written(*heads, ranges, cells[3 * n :], (*remarks,)))
-        self._counts = {}
+        for (sender, _), page in self._row_pages.items() if self._row_pages else ():
+            self.add(sender, page.finish())
+        self._counts, self._row_pages = {}, {}
         for sender, fault in self.transactions.failures():
             self._parts[sender][3].append(fault)
         messages: list[Results] = []

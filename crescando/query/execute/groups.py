@@ -8,11 +8,12 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
-from crescando.client.execution.local_rows import LocalGroups, Values, sorted_rows
+from crescando.client.execution.local_rows import LocalGroups, Values
 from crescando.client.execution.merge import Resent, merged_groups
 from crescando.client.memory.pool import POOL, SMALL_BYTES
 from crescando.common.lazy import lazy_import
 from crescando.compute.expressions.values import from_column, sort_keys
+from crescando.compute.scalar.ordering import sorted_rows
 from crescando.compute.statement.functions import aggregate_type
 from crescando.compute.statement.shape import Column, ColumnRef, Kind, Projection, Shape
 from crescando.expressions.binder.template import AggregateCall

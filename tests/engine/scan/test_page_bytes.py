@@ -52,9 +52,9 @@ def test_strings_are_computed_in_batches(store, query, sizes, kernel_set):
     for page in store.stream(query):
         rows = page.rows()
         assert all(row[-1].endswith(f"note {row[0]}") for row in rows)
-        sizes.append(sum(len(string) for _, *strings in rows for string in strings))
+        sizes.append(size := sum(len(string) for _, *strings in rows for string in strings))
         keys += [row[0] for row in rows]
-        n_bytes += sizes[-1]
+        n_bytes += size  # The thread that prepares the next page also adds to `sizes`.
     assert sorted(keys) == list(range(N_ROWS))
     assert n_bytes > N_LONG * WIDTH
     assert max(sizes) < 2 * paging.PAGE_BYTES

@@ -3,10 +3,12 @@
 Benchmarks for the thresholds: ``bench-oltp`` and ``bench-application``.
 """
 
-from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from itertools import chain, compress
-from operator import attrgetter
-from typing import TYPE_CHECKING
+from operator import attrgetter, is_none, itemgetter
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -29,10 +31,9 @@ from crescando.compute.statement.shape import (
     Parameter,
     Shape,
     Term,
-    column_of,
 )
-from crescando.engine import index_keeper, paging
-from crescando.engine.base import Partials, Rows
+from crescando.engine import index_keeper
+from crescando.engine.base import Partials
 from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.fast_paths.key_lists import KeyList
 from crescando.engine.scan.results import ResultBuilder
@@ -68,7 +69,7 @@ _SPARE_ROWS = 8
 _Matches = tuple[list[Segment], list[int], list[Values], list[int]]
 """Segments, and for each row its place, its values and the index of its operation in the run."""
 
-_PARAMETERS, _HEAD, _SCOPE = attrgetter("parameters"), attrgetter("number", "position"), attrgetter("scope")
+_PARAMETERS = attrgetter("parameters")
 
 
 class KeyStatement:
@@ -106,7 +107,7 @@ class KeyStatement:
         self._shape, self._keys, self.is_read = shape, keys, plan.is_read
         self.accepts = scalar_checker(shape, plan.parameters)
         self.may_orphan_strings = shape.may_grow or shape.kind is Kind.DELETE
-        self._names, self._types = tuple(x.name for x in shape.projections), [x.type for x in outputs]
+        self._names, self._types = tuple(x.name for x in shape.projections), tuple(x.type for x in outputs)
         self._seed: int | None = None
         match outputs:
             case [Apply("hash_row", (Parameter() as seed, *hashed))] if _is_integer_sum(shape):
@@ -125,7 +126,7 @@ class KeyStatement:
         columns = [*first, *sorted(set().union(*map(columns_of, terms)).difference(first))]
         self._indices = indices = {column: index for index, column in enumerate(columns)}
         are_plain = len(plain) == len(outputs) == len(columns)
-        self._outputs = None if are_plain else [prepare_term(each, indices) for each in outputs]
+        self._outputs = None if are_plain else [_column_function(each, indices) for each in outputs]
         rest = Apply("and", untested, DataType.BOOL) if len(untested) > 1 else next(iter(untested), None)
         self._test = None if rest is None else prepare_term(rest, indices)
         by_id = {each.id: each for each in schema.columns}
@@ -253,7 +254,7 @@ class KeyStatement:
             rows, parameters = [*compress(rows, truths)], [*compress(parameters, truths)]
         if self._outputs is None:
             return rows, truths
-        columns = [[*map(output, rows, parameters)] for output in self._outputs]
+        columns = [[*output(rows, parameters)] for output in self._outputs]
         if Cause in map(type, chain.from_iterable(columns)):
             return None
         return [*zip(*columns, strict=True)] if columns else [()] * len(rows), truths
@@ -346,16 +347,8 @@ class KeyStatement:
                 first.sender, Partials(head[:1], head[1:2], head[2:3], (first.scope,), head[3:], (), sums)
             )
             return 0
-        columns = tuple(
-            map(column_of, self._types, zip(*rows, strict=True) if rows else [()] * len(self._types))
-        )
-        if sum([8 * len(rows) + each.strings.heap.size for each in columns]) > paging.PAGE_BYTES:
-            return None
-        n, offsets = len(run), [bisect_left(owners, x) for x in range(len(run) + 1)]
-        head = np.array([*chain(*zip(*map(_HEAD, run), strict=True)), *range(n), *offsets], np.int64)
-        common = head[:n], head[n : 2 * n], head[2 * n : 3 * n], tuple(map(_SCOPE, run)), head[3 * n :]
-        results.add(first.sender, Rows(*common, self._names, columns))
-        return 0
+        counts = [*map(Counter(owners).__getitem__, range(len(run)))] if run[1:] else [len(rows)]
+        return 0 if results.add_rows(run, (self._names, self._types), counts, rows) else None
 
     def _write(
         self, table: ScanTable, run: list[Operation], matches: _Matches, results: ResultBuilder
@@ -401,6 +394,21 @@ def _outputs(shape: Shape) -> list[Term]:
         *shape.group_by,
         *(x.term for x in shape.aggregates if x.term),
     ]
+
+
+def _column_function(
+    term: Term, indices: Mapping[int, int]
+) -> Callable[[list[Values], list[Values]], Iterable[Any]]:
+    """Return the function that computes an output from some rows and their parameters.
+
+    A column, and the test that places its NULLs in an order, cost no call of Python for each row.
+    """
+    match term:
+        case ColumnRef(column):
+            return lambda rows, _: map(itemgetter(indices[column]), rows)
+        case Apply("is_null", (ColumnRef(column),)):
+            return lambda rows, _: map(is_none, map(itemgetter(indices[column]), rows))
+    return partial(map, prepare_term(term, indices))
 
 
 def _is_integer_sum(shape: Shape) -> bool:
