@@ -58,6 +58,15 @@ SAMPLED_ROWS = 1 << 11
 _BYTES_PER_ROW = 5
 
 
+class _Sample(msgspec.Struct, frozen=True):
+    """The sorted `keys` of `n_sampled` rows, of which `n_nulls` have none, from a table of `n_rows`."""
+
+    keys: I64
+    n_sampled: int
+    n_nulls: int
+    n_rows: int
+
+
 class Account(msgspec.Struct, eq=False):
     """The history of one key of a table. Times are numbers of lookups.
 
@@ -69,8 +78,8 @@ class Account(msgspec.Struct, eq=False):
         Whether the missing indexes should be built.
     is_kept : bool
         Whether some have been built and not dropped.
-    sample : ndarray
-        The sorted keys of `n_sampled` rows, of which `n_nulls` have none, taken when the table had `n_rows`.
+    sample : _Sample or None
+        Another thread can replace or discard it at any time.
     """
 
     table: int
@@ -84,10 +93,7 @@ class Account(msgspec.Struct, eq=False):
     is_due: bool = False
     is_kept: bool = False
     is_clustered: bool = False
-    sample: I64 | None = None
-    n_sampled: int = 1
-    n_nulls: int = 0
-    n_rows: int = 0
+    sample: _Sample | None = None
 
 
 class IndexKeeper:
@@ -156,17 +162,17 @@ class IndexKeeper:
     ) -> float:
         """Estimate the share of rows with keys in closed intervals, or with none. One hit counts as 0."""
         account, n_rows = self._account(table_id, key), table.n_stored
-        if account.sample is None or not account.n_rows // 2 <= n_rows <= 2 * account.n_rows:
-            _take_sample(account, table)
-        assert account.sample is not None
+        sample = account.sample
+        if sample is None or not sample.n_rows // 2 <= n_rows <= 2 * sample.n_rows:
+            sample = account.sample = _take_sample(account, table)
         if intervals is None:
-            n_hits = account.n_nulls
+            n_hits = sample.n_nulls
         else:
             low, high = intervals
             n_hits = int(
-                (account.sample.searchsorted(high, "right") - account.sample.searchsorted(low)).clip(0).sum()
+                (sample.keys.searchsorted(high, "right") - sample.keys.searchsorted(low)).clip(0).sum()
             )
-        return max(n_hits - 1, 0) / account.n_sampled
+        return max(n_hits - 1, 0) / sample.n_sampled
 
     def on_served(self, table_id: int, key: IndexKey, n_saved: float) -> None:
         """Record that an index has saved the scan of some rows."""
@@ -314,7 +320,8 @@ def _catch_up_or_drop(table: SegmentSet, segment: Segment, key: IndexKey) -> Non
     segment.set_index(key.name, None)
 
 
-def _take_sample(account: Account, table: SegmentSet) -> None:
+def _take_sample(account: Account, table: SegmentSet) -> _Sample:
+    """Sample the keys of an account, and note whether they are clustered."""
     key, n_rows = account.key, table.n_stored
     step = max(n_rows // min(SAMPLED_ROWS, key.step_rows(table)), 1) | 1
     rows = {each: np.arange(0, each.n_rows, step) for each in table.all_segments()}
@@ -323,13 +330,9 @@ def _take_sample(account: Account, table: SegmentSet) -> None:
     except index_keys.FailingKeyError:
         parts = []
     keys = np.concatenate([np.zeros(0, np.int64), *(each.keys for each in parts)])
-    account.n_nulls = sum([len(each.nulls) for each in parts])
+    n_nulls = sum([len(each.nulls) for each in parts])
     n_ascents = np.count_nonzero(keys[1:] > keys[:-1])
     account.is_clustered = key.function is None and bool(
         n_ascents > 8 * np.count_nonzero(keys[1:] < keys[:-1])
     )
-    account.sample, account.n_sampled, account.n_rows = (
-        np.sort(keys),
-        sum(map(len, rows.values())) or 1,
-        n_rows,
-    )
+    return _Sample(np.sort(keys), sum(map(len, rows.values())) or 1, n_nulls, n_rows)

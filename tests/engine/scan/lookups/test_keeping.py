@@ -135,6 +135,23 @@ def test_indexes_are_freed_before_a_query_is_refused(store):
     assert count(store, "owner = ?", 7) == 4
 
 
+def test_indexes_can_be_freed_while_a_lookup_estimates_its_rows(store, monkeypatch):
+    share, n_interrupted = index_keeper.IndexKeeper.share, []
+
+    def interrupted(keeper, table_id, table, key, intervals):
+        def ends():
+            # Another thread could do this at any point of the estimate.
+            keeper._give_up(keeper._account(table_id, key))
+            n_interrupted.append(1)
+            yield from intervals
+
+        return share(keeper, table_id, table, key, ends())
+
+    monkeypatch.setattr(index_keeper.IndexKeeper, "share", interrupted)
+    assert count(store, "owner BETWEEN ? AND ?", 7, 8) == 8
+    assert n_interrupted
+
+
 def test_snapshots_and_forks_see_their_own_rows(store):
     until_served(store, lambda: count(store, "owner = ?", 7))
     with store.begin(isolation="repeatable read") as old:
