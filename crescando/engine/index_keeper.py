@@ -194,9 +194,9 @@ class IndexKeeper:
                 self._give_up(account)
 
     def on_scanned(
-        self, table_id: int, table: SegmentSet, key: IndexKey, n_rows: float, *, is_declared: bool
+        self, table_id: int, table: SegmentSet, key: IndexKey, n_rows: float, *, n_declared: int
     ) -> None:
-        """Record a scan of some rows that an index would have saved."""
+        """Record a scan of some rows that an index would have saved; see `Conditions.n_declared`."""
         account, self._now = self._account(table_id, key), self._now + 1
         account.used_at = self._now
         if account.is_due:
@@ -207,10 +207,27 @@ class IndexKeeper:
         account.debt += min(n_rows, CLUSTERED_SCAN_ROWS) if account.is_clustered else n_rows
         account.cost = _cost(key, table.n_stored)
         n_missing = sum([each.n_rows for each in table.all_segments() if key.name not in each.indexes])
+        is_declared = n_declared > 0 and n_declared > self._n_other_functions(account)
         price = (0 if is_declared else _cost(key, n_missing)) + PENALTY * max(-account.balance, 0)
         if account.debt >= price:
             account.is_due, account.debt = True, 0
             self._request(account)
+
+    def _n_other_functions(self, account: Account) -> int:
+        """Count the other functions of a key's column that have had a build, if the key is a function.
+
+        A declaration names only the column here. It thus pays for one function, and not for each constant in
+        ``strpos(email, $1) = 1``.
+        """
+        if account.key.function is None:
+            return 0
+        return sum(
+            each.is_due or each.is_kept or each.balance < 0
+            for each in list(self._accounts.values())
+            if each is not account
+            and each.key.function is not None
+            and (each.table, each.key.column) == (account.table, account.key.column)
+        )
 
     def catch_up(self, table_id: int, table: SegmentSet, segments: Sequence[Segment], key: IndexKey) -> bool:
         """Let the indexes of some segments catch up, and return False if the key has none."""

@@ -115,7 +115,7 @@ class Conditions:
             self._add_order(ordered, ordered.limit)
         # Few rows usually have a flag only if it marks pending work, for which an order is the better lead.
         self.leads += [each for each in flags if self._has_numbers(each.test.column)]
-        self.leads.sort(key=lambda each: not self.is_declared(each))
+        self.leads.sort(key=lambda each: not self.n_declared(each))
         del self.leads[LEADS_MAX:]
         if keys is not None:
             self.leads = self.tests[:1]
@@ -139,18 +139,18 @@ class Conditions:
         column = self._schema.column_by_id(column_id)
         return column is not None and not column.type.is_textual
 
-    def is_declared(self, lead: Condition) -> bool:
-        """Return whether an index or a key of the schema begins with a column, or with a function of it."""
+    def n_declared(self, lead: Condition) -> int:
+        """Count the indexes and keys of the schema that begin with a column, or with any function of it."""
         schema = self._schema
         if (column := schema.column_by_id(lead.test.column)) is None:
-            return False
+            return 0
         unique = [each.index for each in schema.enforced if isinstance(each, Unique) and each.elements]
         indexes = [each for each in (*schema.indexes, *unique) if each.keys]
         if lead.function is not None:
-            return any(not x.key_columns[0] and columns_in(x.keys[0]) == (column.name,) for x in indexes)
+            return sum(not x.key_columns[0] and columns_in(x.keys[0]) == (column.name,) for x in indexes)
         keys = [each.columns for each in schema.enforced if isinstance(each, Unique | ForeignKey)]
         keys += schema.declared_key, *(each.key_columns for each in indexes)
-        return any(each[:1] == (column.name,) for each in keys)
+        return sum(each[:1] == (column.name,) for each in keys)
 
 
 def _are_points(column: int, kind: DataType, given: Parameter) -> bool:

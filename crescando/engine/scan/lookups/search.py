@@ -57,7 +57,7 @@ class _Lead(NamedTuple):
     search: RowSearch
     tests: list[Condition]
     key: IndexKey | None
-    is_declared: bool
+    n_declared: int
     can_be_indexed: bool
     can_scan: bool
 
@@ -153,7 +153,7 @@ class Lookup:
             as_codes=outputs is None,
         )
         (column, kind), key = lead.test, lead.key(()) if lead.function is None else None
-        prepared = _Lead(search, tests, key, conditions.is_declared(lead), column >= 0, kind == POINTS)
+        prepared = _Lead(search, tests, key, conditions.n_declared(lead), column >= 0, kind == POINTS)
         self._leads[number] = prepared
         return prepared
 
@@ -193,7 +193,7 @@ def _report(
     )
     if is_awaited:
         keeper.on_scanned(
-            table.schema.id, table, key, _ATTEMPT_SHARE * share * n_scanned, is_declared=lead.is_declared
+            table.schema.id, table, key, _ATTEMPT_SHARE * share * n_scanned, n_declared=lead.n_declared
         )
     elif not found.status:
         keeper.on_served(table.schema.id, key, share * (n_rows - n_scanned))

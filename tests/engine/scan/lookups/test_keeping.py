@@ -86,6 +86,15 @@ def test_a_declared_index_is_built_at_its_first_use(store):
     assert "the index on t (owner): " in str(store.sql("EXPLAIN SELECT * FROM t WHERE owner = 7").rows())
 
 
+def test_a_declared_function_pays_for_one_index(store):
+    store.sql("CREATE INDEX ON t (abs(owner))")
+    until_served(store, lambda: count(store, "abs(owner) = ?", 7))
+    for number in range(1, 11):
+        assert count(store, "owner + ? = 20", number) == 4
+    until_served(store, lambda: count(store, "owner = ?", 7))  # Earlier builds are complete by then.
+    assert counter(store, "indexes") == 2
+
+
 def test_wide_predicates_get_no_index(store):
     store.sql("CREATE INDEX ON t (owner)")
     store.sql("CREATE INDEX ON t (skewed)")
