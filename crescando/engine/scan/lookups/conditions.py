@@ -181,7 +181,8 @@ def _implied_range(term: Term) -> list[Condition]:
         return []
     alternatives: list[dict[ColumnRef, _Comparisons]] = []
     for alternative in flattened([term], "or"):
-        alternatives.append(own := {})
+        own: dict[ColumnRef, _Comparisons] = {}
+        alternatives.append(own)
         for conjunct in flattened([alternative], "and"):
             match comparison_of(conjunct):
                 case (ColumnRef(column, kind) as tested, op, given) if _is_range(column, kind, op, given):
