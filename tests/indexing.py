@@ -21,7 +21,7 @@ from crescando.engine.storage import index_builds, index_keys, indexes, row_sear
 
 LOWERED = {
     index_keeper: {"INDEXED_ROWS_MIN": 0, "SCANS_PER_BUILD": 0, "SCANS_PER_COMPUTED_BUILD": 0},
-    indexes: {"FENCE_SHIFT": 1, "SORTED_ROWS": 64},
+    indexes: {"FENCE_SHIFT": 1, "SORTED_ROWS": 64, "CONVERTED_ROWS": 100},
     index_builds: {"RECENT_ROWS_MIN": 24},
     row_search: {"BEHIND_ROWS": 3, "COMPUTED_BEHIND_ROWS": 2},
     search: {"SKIPPED_MAX": 0, "_is_selective": lambda *_: True},

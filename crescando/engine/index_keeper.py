@@ -121,6 +121,12 @@ class IndexKeeper:
         self._waiting: dict[Account, None] = {}
         self._builds: dict[int, tuple[Account, Generator[None, None, bool]]] = {}
 
+    @property
+    def is_building(self) -> bool:
+        """Whether an index is due."""
+        accounts = [*self._waiting, *(account for account, _ in list(self._builds.values()))]
+        return any(each.is_due for each in accounts)
+
     def sizes(self) -> dict[tuple[int, Hashable], int]:
         """Return the memory of each index, by its table and the name of its key. Any thread may call this."""
         sizes: dict[tuple[int, Hashable], int] = {}

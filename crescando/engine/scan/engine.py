@@ -326,6 +326,11 @@ class ScanEngine:
                 self.untidy.remove(table_id)
             yield
 
+    @property
+    def is_indexing(self) -> bool:
+        """Whether `upkeep` is building an index, until which some statements need scans."""
+        return self.indexes.is_building
+
     def on_untidy(self, wake: Callable[[], object]) -> None:
         """Call a function, in any thread, when a read outside a cycle has left work for `upkeep`."""
         self.indexes.wake = wake

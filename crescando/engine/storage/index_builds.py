@@ -22,17 +22,18 @@ def build(table: SegmentSet, segment: Segment, key: IndexKey) -> Generator[None,
     """Give a segment a new index, or return False if it changes too much. It may raise `FailingKeyError`."""
     with closing(StaleRows(segment, (key.column,))) as stale:
         zones, n_rows, step = segment.zones, segment.n_rows, key.step_rows(table)
-        keys, keyed, nulls = np.empty(n_rows, np.int64), [], []
+        keys, is_keyed, nulls = np.empty(n_rows, np.int64), np.zeros(n_rows, np.bool_), []
         for start in range(0, n_rows, step):
-            found = key.read(table, segment, np.arange(start, min(start + step, n_rows)))
-            keys[found.keyed] = found.keys
-            keyed.append(found.keyed)
+            rows = slice(start, min(start + step, n_rows))
+            found = key.read(table, segment, np.arange(rows.start, rows.stop))
+            keyed = rows if len(found.keyed) == rows.stop - start else found.keyed
+            keys[keyed], is_keyed[keyed] = found.keys, True
             nulls.append(found.nulls)
             yield
             # New zones mean that its rows have moved, or that a column has new codes or is gone.
             if segment.zones is not zones or segment not in table.all_segments():
                 return False
-        main = yield from sort_run(keys, np.concatenate(keyed), np.concatenate(nulls))
+        main = yield from sort_run(keys, is_keyed, np.concatenate(nulls))
         index = SegmentIndex(key.column, n_rows, main)
         if segment.zones is not zones or not index.note(stale.take(n_rows, n_rows)):
             return False

@@ -26,7 +26,7 @@ else:
     lazy_import(globals(), "crescando.compute.expressions.evaluate", "evaluate")
     lazy_import(globals(), "crescando.compute.functions.vectors", "interpreted")
 
-STEP_ROWS, COMPUTED_STEP_ROWS, INTERPRETED_STEP_ROWS, STEP_BYTES = 1 << 17, 1 << 14, 1 << 10, 1 << 20
+STEP_ROWS, COMPUTED_STEP_ROWS, INTERPRETED_STEP_ROWS, STEP_BYTES = 1 << 16, 1 << 14, 1 << 10, 1 << 20
 """The most rows, and string bytes, whose keys take a few milliseconds."""
 
 _HASH_SHIFT = 21
@@ -73,12 +73,14 @@ class IndexKey(NamedTuple):
         return self.function is not None or not isinstance(segment.data[self.column], SequentialCodes)
 
     def read(self, table: SegmentSet, segment: Segment, rows: I64) -> RowKeys:
-        """Return the keys of some rows, or raise `FailingKeyError`."""
+        """Return the keys of some ascending rows, or raise `FailingKeyError`."""
         if segment.alive is not None:
             rows = rows[segment.alive[rows]]
         if not len(rows):
             return RowKeys(rows, rows, rows)
-        source = Selection(Block(segment, 0, segment.n_rows, table.types, table.dictionaries), rows)
+        first, last = rows.item(0), rows.item(-1)
+        block = Block(segment, first, last + 1, table.types, table.dictionaries)
+        source = block if block.n_rows == len(rows) else Selection(block, rows - first)
         if self.function is None:
             value = source.column(self.column)
             keys = order_keys(value.data)

@@ -22,7 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.compute.columns.descriptor import Descriptor
-from crescando.compute.columns.sort_keys import I64, expand_ranges, sorted_distinct
+from crescando.compute.columns.sort_keys import I64, Mask, expand_ranges, sorted_distinct
 from crescando.compute.kernels.lookups import ENTRY_ROW_BITS, FINGERPRINT_FACTOR, FINGERPRINT_SHIFT
 
 FENCE_SHIFT = 4
@@ -30,8 +30,8 @@ FENCE_SHIFT = 4
 CHANGED_SHARE, CHANGED_ROWS_MIN = 1 / 128, 1 << 10
 """An index is dropped if writers note a larger share of its rows, and more rows, before a reader needs it."""
 
-SORTED_ROWS = 1 << 18
-"""The keys that a step of a build sorts or converts."""
+SORTED_ROWS, CONVERTED_ROWS = 1 << 18, 1 << 15
+"""The keys that a step of a build sorts, and those that it converts, which stay in the cache."""
 
 _PREFIX_BITS = 63 - ENTRY_ROW_BITS
 """The bits of a key that can be sorted together with a row."""
@@ -126,19 +126,26 @@ class SegmentIndex:
         return SegmentIndex(self.column, n_rows, self.main, recent)
 
 
-def sort_run(keys: I64, keyed: I64, nulls: I64) -> Generator[None, None, Run]:
-    """Build a main run in short steps. `keys` is by row, and only the rows `keyed` have one."""
-    if not len(keyed):
+def sort_run(keys: I64, is_keyed: Mask, nulls: I64) -> Generator[None, None, Run]:
+    """Build a main run in short steps, from the key of each row for which that `is_keyed`."""
+    if not (n_keyed := int(np.count_nonzero(is_keyed))):
         return EMPTY_RUN._replace(entries=nulls.astype(np.uint32))
+    present = keys if n_keyed == len(keys) else keys[is_keyed]
+    least = int(present.min())
+    n_lost_bits = max((int(present.max()) - least).bit_length() - _PREFIX_BITS, 0)
+    del present
     # Sorting keys and rows as one word is several times faster than `argsort`.
-    words = keys[keyed]
-    least = int(words.min())
-    n_lost_bits = max((int(words.max()) - least).bit_length() - _PREFIX_BITS, 0)
-    yield
-    for part in _parts(len(words)):
-        offsets = (words[part] - least).view(np.uint64) >> np.uint64(n_lost_bits)
-        words[part] = offsets.view(np.int64) << ENTRY_ROW_BITS | keyed[part]
+    words, n_filled = np.empty(n_keyed, np.int64), 0
+    for part in _parts(len(keys)):
         yield
+        own = keys[part] - least
+        if n_lost_bits:
+            own = (own.view(np.uint64) >> np.uint64(n_lost_bits)).view(np.int64)
+        own <<= ENTRY_ROW_BITS
+        own |= np.arange(part.start, part.stop)
+        own = own if n_keyed == len(keys) else own[is_keyed[part]]
+        words[n_filled : n_filled + len(own)] = own
+        n_filled += len(own)
     yield from _sort(words)
     if n_lost_bits:
         yield from _order_by_lost_bits(words, keys, least, n_lost_bits)
@@ -152,7 +159,7 @@ def sort_run(keys: I64, keyed: I64, nulls: I64) -> Generator[None, None, Run]:
 
 
 def _parts(n: int) -> list[slice]:
-    return [slice(start, min(start + SORTED_ROWS, n)) for start in range(0, n, SORTED_ROWS)]
+    return [slice(start, min(start + CONVERTED_ROWS, n)) for start in range(0, n, CONVERTED_ROWS)]
 
 
 def _sort(words: I64) -> Iterator[None]:

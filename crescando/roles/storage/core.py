@@ -217,7 +217,7 @@ class Storage:
         self._cycle_bytes = 0
         self._headroom: int | None = None
         self._must_measure = False
-        self._needs_upkeep = False
+        self._needs_upkeep = self._is_indexing = False
         self._is_busy = False
         self._now_s = 0.0
         self._busy_since_s = 0.0
@@ -475,7 +475,7 @@ class Storage:
         if elapsed_s > SLOW_CYCLE_S and cycle is not None:
             self.slow_cycle = described(cycle, result, elapsed_s, self.tables)
         budget, reporter = self._cycle_budget, self.reporter
-        self._needs_upkeep = result.needs_upkeep
+        self._needs_upkeep, self._is_indexing = result.needs_upkeep, result.is_indexing
         if result.deferred or result.pinned_bytes is not None or result.needs_upkeep:
             self._wake(now_s)
         if budget is not None:
@@ -758,7 +758,10 @@ class Storage:
             return self._next_cycle()
         has_other_work = self._has_operations or self._has_other_work
         self._pacer.is_repairing = (
-            self.transfers.is_repairing or self.preparations.is_active or bool(self._vacuums)
+            self.transfers.is_repairing
+            or self.preparations.is_active
+            or bool(self._vacuums)
+            or self._is_indexing
         )
         if self._pacer.claim_cycle(now_s, has_other_work=has_other_work):
             return self._maintenance_cycle(now_s)

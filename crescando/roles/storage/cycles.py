@@ -132,7 +132,7 @@ class CycleWork:
         if can_prepare(engine) and (self.surveys or engine.is_survey_due):
             done.long_tables = engine.long_tables()
         if getattr(engine, "untidy", None):
-            done.needs_upkeep = True
+            done.needs_upkeep, done.is_indexing = True, getattr(engine, "is_indexing", False)
         return done
 
     def _run_bare(
@@ -293,8 +293,8 @@ class CycleResult:
         The part that only pins retain, which excludes streamed ones; None if memory was not measured.
     deferred : sequence of DeferredScan
         The engine's scans, if the cycle may have added reads to them.
-    needs_upkeep : bool
-        Whether the engine has work for `TidyingEngine.upkeep`.
+    needs_upkeep, is_indexing : bool
+        Whether the engine has work for `TidyingEngine.upkeep`, and whether that builds indexes.
     """
 
     results: tuple[Results, ...]
@@ -311,3 +311,4 @@ class CycleResult:
     deferred: Sequence[DeferredScan] = ()
     long_tables: tuple[LongTable, ...] | None = None
     needs_upkeep: bool = False
+    is_indexing: bool = False

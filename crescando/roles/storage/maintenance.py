@@ -10,7 +10,8 @@ Invariants:
 - Maintenance pauses between its cycles in proportion to the time that clients use.
 - A long cycle of operations is followed by several of maintenance, whose share would otherwise fall as the
   tables grow.
-- A repair that restores replicas, or the branch of a waiting client, gets a third of the time at least.
+- A repair that restores replicas, the branch of a waiting client, or an index for lack of which clients scan,
+  gets a third of the time at least.
 
 These steps are not short, because they grow with the data:
 

@@ -167,11 +167,12 @@ def test_a_planted_fault_in_catching_up_is_found(name, fault, monkeypatch):
 @pytest.mark.parametrize("n_bits", [3, 30, 50, 64])
 def test_a_run_is_sorted_whatever_the_spread_of_its_keys(n_bits, monkeypatch):
     monkeypatch.setattr(indexes, "SORTED_ROWS", 100)
+    monkeypatch.setattr(indexes, "CONVERTED_ROWS", 64)
     random = np.random.default_rng(n_bits)
     # Most keys differ only in the low bits, which the first pass drops because of the outliers.
     keys = random.integers(-4, 4, 1_000)
     keys[::50] = random.integers(-(1 << n_bits - 1), (1 << n_bits - 1) - 1, 20)
-    steps, keyed = indexes.sort_run(keys, np.arange(5, 1_000), np.arange(5)), range(5, 1_000)
+    steps, keyed = indexes.sort_run(keys, np.arange(1_000) >= 5, np.arange(5)), range(5, 1_000)
     with pytest.raises(StopIteration) as stop:  # noqa: PT012
         while True:
             next(steps)
