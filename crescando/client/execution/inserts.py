@@ -224,7 +224,7 @@ class RowPlan:
                 elif exact is not bytes and value == value:
                     continue
             column = self.source.definitions[index]
-            if self._forms[index] and is_list(value):
+            if is_list(value):
                 return None  # In a dict, this can also be a column of values.
             try:
                 value = values[index] = fit_column(normalise(value), column)

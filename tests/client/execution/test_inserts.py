@@ -150,3 +150,14 @@ def test_long_rows_are_cut_into_operations_that_can_be_sent(
 
 def test_clients_send_what_clusters_take() -> None:
     assert SocketLimits().request_bytes == REQUEST_BYTES_MAX == ClientLimits().request_bytes
+
+
+def test_a_dict_of_columns_is_not_converted_value_by_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    converted: list[Any] = []
+    monkeypatch.setattr(loading, "normalise", converted.append)
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (k bigint PRIMARY KEY)")
+        for start in 0, 10:  # The first insert leaves a plan for single rows.
+            store.table("t").insert({"k": np.arange(start, start + 10)}).result()
+        assert store.sql("SELECT count(*) FROM t").rows() == [(20,)]
+    assert not converted
