@@ -156,7 +156,7 @@ class KeyJoin:
 class Attempts:
     """Spaces the attempts of a plan: each failure in a row doubles the executions that make none."""
 
-    SKIPPED_MAX = 256
+    SKIPPED_MAX = 8
 
     def __init__(self) -> None:
         self._n_skipped = self._n_left = 0
