@@ -160,7 +160,7 @@ class IndexKeeper:
             if len(self._accounts) >= ACCOUNTS_MAX:
                 oldest = min(list(self._accounts.values()), key=attrgetter("is_kept", "used_at"))
                 self._accounts.pop((oldest.table, oldest.key.name), None)
-            found = self._accounts[table, key.name] = Account(table, key, self._now, self._now)
+            found = self._accounts[table, key.name] = Account(table, key.trimmed(), self._now, self._now)
         return found
 
     def share(

@@ -16,6 +16,7 @@ from crescando.compute.statement.shape import Apply
 from crescando.engine.plan import calls_in
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.segment_set import SegmentSet
+from crescando.engine.validate import parameters_in
 
 if TYPE_CHECKING:
     from crescando.compute.expressions.constants import Constants
@@ -58,13 +59,19 @@ class IndexKey(NamedTuple):
     function: Apply | None = None
     parameters: tuple[Any, ...] = ()
 
+    def trimmed(self) -> IndexKey:
+        """Return it without the parameters that its function does not use, which may be large."""
+        used = {each.index for each in parameters_in([self.function] if self.function else ())}
+        return self._replace(
+            parameters=tuple([x if n in used else None for n, x in enumerate(self.parameters)])
+        )
+
     def step_rows(self, table: SegmentSet) -> int:
         """Return how many rows to pass to `read` at a time."""
         if self.function is None:
             return STEP_ROWS
-        n_rows = (
-            INTERPRETED_STEP_ROWS if any(map(interpreted, calls_in([self.function]))) else COMPUTED_STEP_ROWS
-        )
+        is_interpreted = any(interpreted(each) for each in calls_in([self.function]))
+        n_rows = INTERPRETED_STEP_ROWS if is_interpreted else COMPUTED_STEP_ROWS
         longest = table.dictionaries[self.column].longest if self.column in table.dictionaries else 0
         return max(min(n_rows, STEP_BYTES // (longest + 1)), 1)
 
@@ -81,14 +88,14 @@ class IndexKey(NamedTuple):
         first, last = rows.item(0), rows.item(-1)
         block = Block(segment, first, last + 1, table.types, table.dictionaries)
         source = block if block.n_rows == len(rows) else Selection(block, rows - first)
-        if self.function is None:
+        if (function := self.function) is None:
             value = source.column(self.column)
             keys = order_keys(value.data)
         else:
             frame = RowFrame(source, Constants([[self.parameters]]), None, 0, Evaluator())
             with np.errstate(all="ignore"):
                 # The work is bounded, and no read should fail or wait because it has caused it.
-                value = call_with(GUARD, None, evaluate, self.function, frame).broadcast(len(rows))
+                value = call_with(GUARD, None, lambda: evaluate(function, frame)).broadcast(len(rows))
             if value.error is not None and value.error.any():
                 raise FailingKeyError
             keys = hash_rows([value]).data >> _HASH_SHIFT if value.type.is_textual else order_keys(value.data)
