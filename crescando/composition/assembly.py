@@ -15,6 +15,7 @@ from crescando.consensus.base import AtomicBroadcast
 from crescando.consensus.plugin import ConsensusContext
 from crescando.consensus.quorum import Membership
 from crescando.roles.client.core import Client
+from crescando.roles.limits import ClientLimits
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.persistence import Journal
@@ -179,7 +180,7 @@ class Assembly:
     ) -> Client:
         """Return the core of a client, which joins with its first message."""
         limits = self.spec.client
-        if is_embedded:
+        if is_embedded and limits.alone_s == ClientLimits().alone_s:
             # No partition can explain the silence of all storage processes, so it is no reason to wait.
             limits = replace(limits, alone_s=min(limits.alone_s, limits.give_up_s))
         return make_client(Client, me, self.config, routers or self.names.routers, limits, self._multicast)

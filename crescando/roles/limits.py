@@ -47,7 +47,7 @@ class ClientLimits:
         the time needed to detect a failed replica and reach the others.
     alone_s : float
         Used instead of ``give_up_s`` while no replica responds. Should be at least ``storage.gone_s``.
-        The sessions of an embedded store cannot be partitioned, and wait at most ``give_up_s``.
+        The sessions of an embedded store cannot be partitioned, so for them it defaults to ``give_up_s``.
     verdict_s : float
         Time an expelled client waits for the outcomes of its last operations. Should exceed the time a
         slow replica may take to confirm them.

@@ -25,6 +25,7 @@ ADDITIONS = [
     ),
     Addition("locking.Answer.error", 12, _ANSWERS),
     Addition("locking.Answer.is_partial", 12, _ANSWERS),
+    Addition("engine:Matches", 12, "It is the reply of a kernel, and never leaves its process."),
     Addition("engine.Rejection.row", 12, _SPECULATIVE),
     Addition("protocol.CommitCertificate.is_speculative", 12, _SPECULATIVE),
     Addition("protocol.KeepPin", 12, "Only a client of level 12 sends it."),
