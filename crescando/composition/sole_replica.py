@@ -76,10 +76,11 @@ class SoleReplica:
         if self._engine is None:
             return None
         began_s = perf_counter()
-        if began_s < self._crowded_until_s and id(shape) in self._joining:
+        if (is_crowded := began_s < self._crowded_until_s) and id(shape) in self._joining:
             return None
         with self.lock:
-            rows = None if self._engine is None else self._engine.read_keys(shape, parameters)
+            engine = self._engine
+            rows = None if engine is None else engine.read_keys(shape, parameters, is_crowded=is_crowded)
             if rows is None:
                 return None
             self._totals.n_lookups += 1
@@ -124,18 +125,15 @@ class SoleReplica:
         scan.position = Position(self._position + 1)
         shape, parameters = scan.reads[0]
         is_plain = type(shape) is not JoinShape and not scan.reads[1:]
-        if is_plain and (rows := engine.read_keys(shape, parameters)) is not None:
+        is_crowded = scan.began_s < self._crowded_until_s
+        if is_plain and (rows := engine.read_keys(shape, parameters, is_crowded=is_crowded)) is not None:
             scan.is_lookup = True
             self._totals.n_lookups += 1
             self._totals.lookup_s += perf_counter() - scan.began_s
             scan.fulfil([outcome_of(shape, rows, scan.position)])
         elif (executions := engine.begin_reads(scan.reads)) is not None:
             scan.executions = executions
-            if (
-                scan.began_s < self._crowded_until_s
-                and is_plain
-                and executors.joins_crowd(executions[0].prepared)
-            ):
+            if is_crowded and is_plain and executors.joins_crowd(executions[0].prepared):
                 self._joining.add(id(shape))
         else:
             scan.fulfil(None)

@@ -65,6 +65,8 @@ class _Sample(msgspec.Struct, frozen=True):
     n_sampled: int
     n_nulls: int
     n_rows: int
+    n_rare: float
+    """The hits to expect on average for a key that it has at most once."""
 
 
 class Account(msgspec.Struct, eq=False):
@@ -166,19 +168,17 @@ class IndexKeeper:
     def share(
         self, table_id: int, table: SegmentSet, key: IndexKey, intervals: tuple[I64, I64] | None
     ) -> float:
-        """Estimate the share of rows with keys in closed intervals, or with none. One hit counts as 0."""
+        """Estimate the share of the rows with keys in some closed intervals, or with none."""
         account, n_rows = self._account(table_id, key), table.n_stored
         sample = account.sample
         if sample is None or not sample.n_rows // 2 <= n_rows <= 2 * sample.n_rows:
             sample = account.sample = _take_sample(account, table)
+        # A single hit says little, since the sample is far smaller than the table.
         if intervals is None:
-            n_hits = sample.n_nulls
-        else:
-            low, high = intervals
-            n_hits = int(
-                (sample.keys.searchsorted(high, "right") - sample.keys.searchsorted(low)).clip(0).sum()
-            )
-        return max(n_hits - 1, 0) / sample.n_sampled
+            return max(sample.n_nulls - 1, 0) / sample.n_sampled
+        low, high = intervals
+        n_hits = int((sample.keys.searchsorted(high, "right") - sample.keys.searchsorted(low)).clip(0).sum())
+        return max(n_hits - 1, sample.n_rare * len(low)) / sample.n_sampled
 
     def on_served(self, table_id: int, key: IndexKey, n_saved: float) -> None:
         """Record that an index has saved the scan of some rows."""
@@ -358,4 +358,8 @@ def _take_sample(account: Account, table: SegmentSet) -> _Sample:
     account.is_clustered = key.function is None and bool(
         n_ascents > 8 * np.count_nonzero(keys[1:] < keys[:-1])
     )
-    return _Sample(np.sort(keys), sum(map(len, rows.values())) or 1, n_nulls, n_rows)
+    keys.sort()
+    starts = np.flatnonzero(np.append(True, keys[1:] != keys[:-1]))
+    _, n_once, n_twice, *_ = np.bincount(np.diff(starts, append=len(keys)), minlength=3).tolist()
+    n_rare = min(2 * n_twice / max(n_once, 1), 1.0)  # The estimate of Good and Turing.
+    return _Sample(keys, sum(map(len, rows.values())) or 1, n_nulls, n_rows, n_rare)

@@ -100,10 +100,13 @@ _KEY_MIN, _KEY_MAX = -(1 << 63), (1 << 63) - 1
 _ENTRY_ROW_MASK = (1 << ENTRY_ROW_BITS) - 1
 _BITMAP_BYTES = 1 << 16
 
+_AHEAD = 48
+"""The candidates whose values are loaded together."""
+
 # The state of a search. `_KINDS`, `_SORTS` and `_TESTS` are the addresses of arrays of tokens.
 _COLUMNS, _KINDS, _SORTS, _ROWS_MAX, _BEHIND_MAX, _FOLLOWS_ORDER = range(6)
 _SCAN_NS, _CANDIDATE_NS, _N_SCANNED, _SCRATCH, _IS_BITMAP_CLEAR = range(6, 11)
-_TESTS, _N_WANTED, _MATCHES, _N_MATCHES, _SEGMENT, _NUMBER, _N_ROWS, _STATE_WORDS = range(11, 19)
+_TESTS, _N_WANTED, _MATCHES, _N_MATCHES, _SEGMENT, _NUMBER, _N_ROWS, _LOADED, _STATE_WORDS = range(11, 20)
 
 _MATCH = 24
 """The bytes of a match: its two sort keys and its place. Matches are kept in that order."""
@@ -350,6 +353,18 @@ def _is_complete(search: int, first: int) -> Any:
 
 
 @helper
+def _load_ahead(search: int, entries: int, start: int, stop: int) -> Any:
+    """Read the value that each of some candidates is first tested by, so that the cache misses overlap."""
+    j = 1 if load_i64(field(search, _KINDS)) > 1 else 0
+    column, total = column_of(field(search, _SEGMENT), field(search, _COLUMNS), j), 0
+    if field(column, ENCODING) != SEQUENTIAL:
+        data, width, last = field(column, DATA), field(column, WIDTH), field(search, _N_ROWS) - 1
+        for at in range(start, stop):
+            total += load_u8(data + width * min(load_u32(entries + 4 * at) & _ENTRY_ROW_MASK, last))
+    return _set(search, _LOADED, total)
+
+
+@helper
 def _search_interval(search: int, run: int, low: int, high: int) -> Any:
     """Consider the entries of a run that may have keys in an interval; return False to give up."""
     shift, entries, fences = field(run, FENCE_SHIFT), field(run, ENTRIES), field(run, FENCES)
@@ -362,6 +377,9 @@ def _search_interval(search: int, run: int, low: int, high: int) -> Any:
     fingerprint = shift_right(multiply(low, FINGERPRINT_FACTOR), FINGERPRINT_SHIFT)
     for step in range(stop - start):
         at = stop - 1 - step if is_backward else start + step
+        if step % _AHEAD == 0 and stop - start > _AHEAD:
+            first = max(at + 1 - _AHEAD, start) if is_backward else at
+            _load_ahead(search, entries, first, min(first + _AHEAD, stop))
         entry = load_u32(entries + 4 * at)
         if low == high and entry >> ENTRY_ROW_BITS != fingerprint:
             continue

@@ -671,16 +671,19 @@ class ScanEngine:
     def _are_lookups(self, entries: Sequence[DataEntry]) -> bool:
         return self._key_executor.is_brief(entries, self._tables, self._captured)
 
-    def read_keys(self, shape: Shape, parameters: tuple[Any, ...]) -> list[tuple[Any, ...]] | None:
+    def read_keys(
+        self, shape: Shape, parameters: tuple[Any, ...], *, is_crowded: bool = False
+    ) -> list[tuple[Any, ...]] | None:
         """Return the outputs for each row of a valid read of a few rows, if that is quick.
 
-        With a limit, they are unsorted, and include the first rows.
+        With a limit, they are unsorted, and include the first rows. It does less if it `is_crowded`, since it
+        could then share a scan.
         """
         table = self._tables.get(shape.table)
         statement = None if table is None else self._shapes.key_statement(shape, table)
         if table is None or type(statement) is not key_statements.KeyStatement or not statement.is_read:
             return None
-        rows = statement.read(table, parameters)
+        rows = statement.read(table, parameters, is_crowded=is_crowded)
         self._counters["operations"] += rows is not None
         return rows
 

@@ -153,7 +153,7 @@ class KeyStatement:
                 position_function(schema),
             )
 
-    def read(self, table: ScanTable, parameters: Values) -> list[Values] | None:
+    def read(self, table: ScanTable, parameters: Values, *, is_crowded: bool = False) -> list[Values] | None:
         """Return the outputs of a valid read for each row, before any aggregation.
 
         With a limit, they are unsorted, and may be fewer than all rows but include the first.
@@ -161,7 +161,9 @@ class KeyStatement:
         ranges, one = table.segments, self._keys.one
         if self._lookup is not None:
             segments = ranges[0] if len(ranges) == 1 else [*chain.from_iterable(ranges)]
-            rows = self._search(self._lookup, table, segments, parameters, may_index=False)
+            rows = self._search(
+                self._lookup, table, segments, parameters, may_index=False, is_crowded=is_crowded
+            )
         else:
             keys = self._list(parameters) if one is None else [one(parameters)]
             if not keys:
@@ -182,6 +184,7 @@ class KeyStatement:
         parameters: Values,
         *,
         may_index: bool,
+        is_crowded: bool = False,
     ) -> list[Values] | None:
         """Return the outputs of a read that `searches`."""
         if (index := lookup.conditions.limit) is None:
@@ -198,6 +201,7 @@ class KeyStatement:
                 ROWS_MAX,
                 n_wanted=n_wanted,
                 scan_ns=self._scan_ns,
+                is_crowded=is_crowded,
                 may_index=may_index,
             )
             if found is None or (self._test is None and self._outputs is None):

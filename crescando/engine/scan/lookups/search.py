@@ -1,7 +1,7 @@
 """Choose the index for the executions of a shape, and tell the `IndexKeeper` what each has saved or lacked.
 
-A lookup stays with one of its *leads* until that selects too many rows, and then turns to the next. While
-none serves, it skips more and more executions, so a statement that needs a scan pays almost nothing for it.
+A lookup stays with one of its *leads* until that selects too many rows, and then turns to the next. A lead
+that keeps failing is skipped more and more often, so a statement that needs a scan pays almost nothing.
 
 Benchmark for the thresholds: ``bench-lookups``.
 """
@@ -9,19 +9,29 @@ Benchmark for the thresholds: ``bench-lookups``.
 from collections.abc import Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any
 
+import msgspec
 import numpy as np
 
 from crescando.compute.columns.sort_keys import I64, KEY_MAX
-from crescando.compute.kernels.lookups import ANY, BEHIND, COMPUTED, NULLS, POINTS, RANGE, UNINDEXED
+from crescando.compute.kernels.lookups import (
+    ANY,
+    BEHIND,
+    CANDIDATE_NS,
+    COMPUTED,
+    NULLS,
+    POINTS,
+    RANGE,
+    UNINDEXED,
+)
 from crescando.compute.statement.owned_ranges import PART, WHOLE, coverage
 from crescando.engine import index_keeper
 from crescando.engine.index_keeper import IndexKeeper
 from crescando.engine.scan.lookups.conditions import Condition, Conditions
 from crescando.engine.storage.index_keys import IndexKey
 from crescando.engine.storage.row_access import STRING_BYTES_MAX, Values, codes_of
-from crescando.engine.storage.row_search import Matches, RowSearch
+from crescando.engine.storage.row_search import BEHIND_ROWS, Matches, RowSearch
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
@@ -29,16 +39,22 @@ from crescando.types import Scope
 LISTED_MAX = 1 << 10
 """A longer list is left to a scan."""
 
-LEAD_SHARE_MAX = 1 / 64
-"""A lead may select at most this share of the rows, since a candidate costs far more than a scanned row."""
+CANDIDATES, ROWS_PER_CANDIDATE = 1 << 11, 1 << 11
+"""An operation may test so many candidates, and one more for so many rows."""
 
-CANDIDATE_NS, ROWS_PER_CANDIDATE_NS, CANDIDATE_NS_MAX = 100_000, 4, 2_000_000
-"""A search may spend some time on candidates, and a part of that of a scan. It holds the interpreter lock."""
+CROWD_FACTOR = 8
+"""In a crowd, a scan costs each operation this many times less, and so may its candidates."""
+
+ORDERED_ROWS_PER_CANDIDATE, CANDIDATES_MAX = 40, 200_000
+"""A search for the first rows of an order may test more. It holds the interpreter lock, so it is bounded."""
 
 BRIEF_SEARCH_NS = 30_000
 """The time that a lookup may spend on scans, if its executor could share one with other operations."""
 
-FAILURES_IGNORED, SKIPPED_MAX = 3, 64
+FAILURES_IGNORED, SKIPPED_MAX = 2, 64
+
+BRIEF_SEARCHES = 16
+"""After a scan that has been in vain, so many searches of its lead may only scan briefly."""
 
 ALL_ROWS = KEY_MAX
 """The number of wanted rows if there is no limit."""
@@ -51,7 +67,7 @@ _LACKS_INDEX = BEHIND, UNINDEXED
 _N_ROWS = attrgetter("n_rows")
 
 
-class _Lead(NamedTuple):
+class _Lead(msgspec.Struct):
     """The search that uses the index of the first of its `tests`. It has no fixed `key` for a function."""
 
     search: RowSearch
@@ -60,6 +76,15 @@ class _Lead(NamedTuple):
     n_declared: int
     can_be_indexed: bool
     can_scan: bool
+    rows_per_candidate: int
+    n_failures: int = 0
+    n_skipped: int = 0
+    n_brief: int = 0
+
+    def note_failure(self) -> None:
+        """Skip twice as many executions as after the previous failure in a row."""
+        self.n_failures = min(self.n_failures + 1, SKIPPED_MAX)
+        self.n_skipped = min((1 << self.n_failures) >> FAILURES_IGNORED + 1, SKIPPED_MAX)
 
 
 class Lookup:
@@ -82,7 +107,7 @@ class Lookup:
         self.conditions, self._outputs, self._string_bytes_max = conditions, outputs, string_bytes_max
         self.is_served = False
         self._leads: dict[int, _Lead] = {}
-        self._lead = self._n_failures = self._n_skipped = 0
+        self._lead = 0
 
     def find(
         self,
@@ -94,50 +119,48 @@ class Lookup:
         n_wanted: int = ALL_ROWS,
         scan_ns: int = BRIEF_SEARCH_NS,
         share: float = 1.0,
+        is_crowded: bool = False,
         may_index: bool = True,
     ) -> Matches | None:
         """Return the matches of some operations, given by their parameters, or None if a scan must find them.
 
         With `Conditions.sorts`, they are all rows up to the last wanted one and its ties. `share` is the part
-        of that scan which the operations would cause. See `RowSearch.find` for `may_index`.
+        of that scan which the operations would cause, with many others if it `is_crowded`. See
+        `RowSearch.find` for `may_index`.
         """
-        if self._n_skipped > 0:
-            self._n_skipped -= 1
-            return None
         n_rows, leads = sum(map(_N_ROWS, segments)), self.conditions.leads
         keeper = table.keeper if n_rows >= index_keeper.INDEXED_ROWS_MIN else None
-        if keeper is None and self._outputs is None:
-            return None
-        candidate_ns = CANDIDATE_NS + n_rows // ROWS_PER_CANDIDATE_NS
-        limits = n_rows_max, scan_ns, candidate_ns if candidate_ns < CANDIDATE_NS_MAX else CANDIDATE_NS_MAX
         self.is_served = False
-        for _ in leads:
+        for _ in () if keeper is None and self._outputs is None else leads:
             number = self._lead
-            lead = self._leads[number] if number in self._leads else self._prepare(table, number)
-            has_index = keeper is not None and lead.can_be_indexed
-            if (has_index or lead.can_scan) and (
-                requests := self._requests(table, lead, operations, n_wanted)
-            ):
-                key = lead.key or lead.tests[0].key(operations[0])
-                found = lead.search.find(table, segments, key.name, requests, limits, may_index=may_index)
-                is_awaited = False
-                if keeper is not None and has_index:
-                    if found.status in _LACKS_INDEX and keeper.catch_up(
-                        table.schema.id, table, segments, key
-                    ):
-                        found = lead.search.find(
-                            table, segments, key.name, requests, limits, may_index=may_index
-                        )
-                    is_awaited = _report(
-                        keeper, table, lead, key, operations[0], found, n_rows, n_rows_max, share
-                    )
-                    self.is_served = not (found.status or is_awaited)
-                if is_awaited or not found.status:
-                    self._n_failures = 0
-                    return None if found.status else found
             self._lead = (number + 1) % len(leads)
-        self._n_failures += 1
-        self._n_skipped = min((1 << min(self._n_failures, 16)) >> FAILURES_IGNORED + 1, SKIPPED_MAX)
+            lead = self._leads[number] if number in self._leads else self._prepare(table, number)
+            if lead.n_skipped > 0:
+                lead.n_skipped -= 1
+                continue
+            has_index = keeper is not None and lead.can_be_indexed
+            requests = (has_index or lead.can_scan) and self._requests(table, lead, operations, n_wanted)
+            if not requests:
+                continue
+            n_each = CANDIDATES + n_rows // lead.rows_per_candidate
+            n_each = n_each // CROWD_FACTOR if is_crowded else n_each
+            n_candidates = n_each * len(requests) + BEHIND_ROWS * len(segments)
+            candidate_ns = CANDIDATE_NS * (n_candidates if n_candidates < CANDIDATES_MAX else CANDIDATES_MAX)
+            limits = n_rows_max, BRIEF_SEARCH_NS if lead.n_brief > 0 else scan_ns, candidate_ns
+            key, is_awaited = lead.key or lead.tests[0].key(operations[0]), False
+            found = lead.search.find(table, segments, key.name, requests, limits, may_index=may_index)
+            if keeper is not None and has_index:
+                if found.status in _LACKS_INDEX and keeper.catch_up(table.schema.id, table, segments, key):
+                    found = lead.search.find(table, segments, key.name, requests, limits, may_index=may_index)
+                is_awaited = _report(
+                    keeper, table, lead, key, operations[0], found, n_rows, (n_each, n_rows_max), share
+                )
+                self.is_served = not (found.status or is_awaited)
+                lead.n_brief = BRIEF_SEARCHES if found.status and lead.n_brief <= 0 else lead.n_brief - 1
+            if is_awaited or not found.status:
+                self._lead, lead.n_failures = number, 0
+                return None if found.status else found
+            lead.note_failure()
         return None
 
     def _prepare(self, table: ScanTable, number: int) -> _Lead:
@@ -153,7 +176,9 @@ class Lookup:
             as_codes=outputs is None,
         )
         (column, kind), key = lead.test, lead.key(()) if lead.function is None else None
-        prepared = _Lead(search, tests, key, conditions.n_declared(lead), column >= 0, kind == POINTS)
+        n_declared = conditions.n_declared(lead)
+        rows = ORDERED_ROWS_PER_CANDIDATE if conditions.sorts else ROWS_PER_CANDIDATE
+        prepared = _Lead(search, tests, key, n_declared, column >= 0, kind == POINTS, rows)
         self._leads[number] = prepared
         return prepared
 
@@ -183,13 +208,16 @@ def _report(
     parameters: Values,
     found: Matches,
     n_rows: int,
-    n_matches_max: int,
+    limits: tuple[int, int],
     share: float,
 ) -> bool:
-    """Account for a search of `n_rows`, and return whether a missing index would have served it."""
+    """Account for a search of `n_rows`, and return whether a missing index would have served it.
+
+    The `limits` are those of one operation's candidates and matches.
+    """
     n_scanned = n_rows if found.status in _LACKS_INDEX else found.n_scanned
     is_awaited = n_scanned >= index_keeper.INDEXED_ROWS_MIN and (
-        not found.status or _is_selective(keeper, table, lead, parameters, n_matches_max)
+        not found.status or _is_selective(keeper, table, lead, parameters, *limits)
     )
     if is_awaited:
         keeper.on_scanned(
@@ -203,7 +231,12 @@ def _report(
 
 
 def _is_selective(
-    keeper: IndexKeeper, table: ScanTable, lead: _Lead, parameters: Values, n_rows_max: int
+    keeper: IndexKeeper,
+    table: ScanTable,
+    lead: _Lead,
+    parameters: Values,
+    n_candidates_max: int,
+    n_rows_max: int,
 ) -> bool:
     """Estimate whether the index of a lead would serve an operation, if its tests are independent."""
     search, tests = lead.search, lead.tests
@@ -215,7 +248,7 @@ def _is_selective(
             share = keeper.share(
                 table.schema.id, table, each.key(parameters), _intervals(table, each, parameters)
             )
-            if each is tests[0] and share > LEAD_SHARE_MAX:
+            if each is tests[0] and share * n_matches > n_candidates_max:
                 return False
             if (n_matches := n_matches * share) <= n_rows_max:
                 return True

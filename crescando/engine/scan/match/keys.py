@@ -33,6 +33,9 @@ ROWS_PER_KEY = 256
 _SEARCHED_OPERATIONS, _MATCHES_MAX = 32, 1 << 11
 """So many operations share a search of indexes, and a limit on their matches."""
 
+_CROWD = 16
+"""More operations share the scan of their cycle well."""
+
 _SCANS_PER_OPERATION, _SCANS_PER_GROUP_MAX = 1 / 4, 8
 """What a group adds to a shared scan, in scans of a single operation."""
 
@@ -140,7 +143,10 @@ def look_up_group(table: ScanTable, group: ShapeGroup, n_in_cycle: int) -> Locat
         part = operations[start : start + _SEARCHED_OPERATIONS]
         # The first part that fails ends the search, so it stands for all the later ones.
         own_share = share * (n_operations - start if not lookup.is_served else len(part)) / n_operations
-        if (found := lookup.find(table, segments, part, _MATCHES_MAX, share=own_share)) is None:
+        found = lookup.find(
+            table, segments, part, _MATCHES_MAX, share=own_share, is_crowded=n_in_cycle > _CROWD
+        )
+        if found is None:
             return None
         counts += found.counts
         places += found.places
