@@ -43,10 +43,10 @@ def all_indexed(*, drops=False):
 
     def building(self, table, segments, operations, *arguments, **options):
         leads = self.conditions.leads
-        self._lead = random.randrange(len(leads))
+        self._order = random.sample(range(len(leads)), len(leads))
         # A snapshot has the indexes that the upkeep has built in time.
         if table.keeper is not None and table.keeper.tables.get(table.schema.id) is table:
-            key = leads[self._lead].key(operations[0])
+            key = leads[self._order[0]].key(operations[0])
             for segment in segments if key.column >= 0 else ():
                 if drops and random.random() < 0.2:
                     segment.set_index(key.name, None)

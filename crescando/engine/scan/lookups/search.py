@@ -107,7 +107,8 @@ class Lookup:
         self.conditions, self._outputs, self._string_bytes_max = conditions, outputs, string_bytes_max
         self.is_served = False
         self._leads: dict[int, _Lead] = {}
-        self._lead = 0
+        self._order = [*range(len(conditions.leads))]
+        """The numbers of the leads, beginning with the one that has served last."""
 
     def find(
         self,
@@ -128,12 +129,10 @@ class Lookup:
         of that scan which the operations would cause, with many others if it `is_crowded`. See
         `RowSearch.find` for `may_index`.
         """
-        n_rows, leads = sum(map(_N_ROWS, segments)), self.conditions.leads
+        n_rows, order = sum(map(_N_ROWS, segments)), self._order
         keeper = table.keeper if n_rows >= index_keeper.INDEXED_ROWS_MIN else None
         self.is_served = False
-        for _ in () if keeper is None and self._outputs is None else leads:
-            number = self._lead
-            self._lead = (number + 1) % len(leads)
+        for number in () if keeper is None and self._outputs is None else order:
             lead = self._leads[number] if number in self._leads else self._prepare(table, number)
             if lead.n_skipped > 0:
                 lead.n_skipped -= 1
@@ -158,7 +157,9 @@ class Lookup:
                 self.is_served = not (found.status or is_awaited)
                 lead.n_brief = BRIEF_SEARCHES if found.status and lead.n_brief <= 0 else lead.n_brief - 1
             if is_awaited or not found.status:
-                self._lead, lead.n_failures = number, 0
+                if number != order[0]:
+                    self._order = [number, *(each for each in order if each != number)]
+                lead.n_failures = 0
                 return None if found.status else found
             lead.note_failure()
         return None
