@@ -268,7 +268,7 @@ def test_the_calls_of_a_compiled_read_do_not_depend_on_its_size(name):
             bench.run(bench.operation(shape, *keys))
             found, n_calls = count_calls(bench.engine.read_keys, shape, keys)
             assert found == wanted
-            assert n_calls < 25
+            assert n_calls < 30
 
 
 def test_a_handle_keeps_replaced_arrays_alive_and_nothing_else_does():

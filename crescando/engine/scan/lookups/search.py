@@ -46,7 +46,7 @@ CROWD_FACTOR = 8
 """In a crowd, a scan costs each operation this many times less, and so may its candidates."""
 
 ORDERED_ROWS_PER_CANDIDATE, CANDIDATES_MAX = 40, 200_000
-"""A search for the first rows of an order may test more. It holds the interpreter lock, so it is bounded."""
+"""A search that follows the order of its index may test more. It holds the interpreter lock meanwhile."""
 
 BRIEF_SEARCH_NS = 30_000
 """The time that a lookup may spend on scans, if its executor could share one with other operations."""
@@ -178,7 +178,7 @@ class Lookup:
         )
         (column, kind), key = lead.test, lead.key(()) if lead.function is None else None
         n_declared = conditions.n_declared(lead)
-        rows = ORDERED_ROWS_PER_CANDIDATE if conditions.sorts else ROWS_PER_CANDIDATE
+        rows = ORDERED_ROWS_PER_CANDIDATE if search.follows_order else ROWS_PER_CANDIDATE
         prepared = _Lead(search, tests, key, n_declared, column >= 0, kind == POINTS, rows)
         self._leads[number] = prepared
         return prepared
