@@ -266,9 +266,10 @@ def test_the_calls_of_a_compiled_read_do_not_depend_on_its_size(name):
         for wanted in (rows[:1], rows[::100]):
             keys = (tuple(row[column.column] for row in wanted),)
             bench.run(bench.operation(shape, *keys))
+            bench.engine.read_keys(shape, keys)  # Its first call imports a module.
             found, n_calls = count_calls(bench.engine.read_keys, shape, keys)
             assert found == wanted
-            assert n_calls < 30
+            assert n_calls < 25
 
 
 def test_a_handle_keeps_replaced_arrays_alive_and_nothing_else_does():
