@@ -61,7 +61,7 @@ class IndexKey(NamedTuple):
 
     def trimmed(self) -> IndexKey:
         """Return it without the parameters that its function does not use, which may be large."""
-        used = {each.index for each in parameters_in([self.function] if self.function else ())}
+        used = {each.index for each in parameters_in((self.function,) if self.function else ())}
         return self._replace(
             parameters=tuple([x if n in used else None for n, x in enumerate(self.parameters)])
         )
