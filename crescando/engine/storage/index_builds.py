@@ -19,7 +19,7 @@ RECENT_SHARE, RECENT_ROWS_MIN = 1 / 16, 1 << 12
 
 
 def build(table: SegmentSet, segment: Segment, key: IndexKey) -> Generator[None, None, bool]:
-    """Give a segment a new index, or return False if it changes too much. It may raise `FailingKeyError`."""
+    """Build an index of a segment, or return False if it changes too much. It may raise `FailingKeyError`."""
     with closing(StaleRows(segment, (key.column,))) as stale:
         zones, n_rows, step = segment.zones, segment.n_rows, key.step_rows(table)
         keys, is_keyed, nulls = np.empty(n_rows, np.int64), np.zeros(n_rows, np.bool_), []

@@ -1,6 +1,6 @@
 """The index of one segment, which lists its rows in the order of their keys (`index_keys`).
 
-An index only proposes *candidates*, which include every live row with a wanted key. Whoever uses it tests
+An index only proposes *candidates*, which include every live row with a wanted key. The caller tests
 them. It has these parts:
 
 - The *main run* has four bytes for each row, and a *fence* with the whole key for every sixteenth. It never

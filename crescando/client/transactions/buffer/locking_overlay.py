@@ -146,7 +146,7 @@ class LockingOverlay(KeyedOverlay):
         return len(self.found) > 1
 
     def put(self, rows: dict[Values, Values | None]) -> None:
-        """Give locked keys these rows, where None deletes one, and log the rows instead of a statement."""
+        """Replace the rows of locked keys (None deletes a row), and log the rows instead of a statement."""
         for key, row in rows.items():
             self.set_row(key, row)
         self.log += self.layout.replace(rows, self.reads.seed() if len(rows) > 1 else 0)

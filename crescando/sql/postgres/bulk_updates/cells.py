@@ -86,7 +86,7 @@ class TypedCells:
             self.oid = max(known, key=_NUMBERS.index) if known.issubset(_NUMBERS) else min(known)
 
     def read(self, oid: int, parameter_oids: list[int], constants: list[Any]) -> Sequence[int]:
-        """Give the cells their final type, and return their indexes in the parameters and then `constants`.
+        """Set the final type of the cells, and return their indexes in the parameters and then `constants`.
 
         This completes `parameter_oids`, and appends the values of the literals to `constants`.
         """
