@@ -232,8 +232,8 @@ def test_a_killed_process_is_named_in_the_status_and_can_be_killed_again() -> No
 
 
 def test_an_embedded_session_does_not_wait_for_the_end_of_a_partition() -> None:
-    limits = ClientLimits(give_up_s=0.3, alone_s=3600)
-    with crescando.open(spec=ClusterSpec(client=limits), timeout_s=120) as store:
+    limits = ClientLimits(give_up_s=0.3)
+    with crescando.open(spec=ClusterSpec(client=limits), timeout_s=limits.alone_s / 2) as store:
         table = store.create_table(COUNTERS)
         store.cluster.kill("storage/s1")
 
