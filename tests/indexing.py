@@ -12,9 +12,11 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from random import Random
 from unittest.mock import patch
 
+import numpy as np
 import pytest
 
 from crescando.engine import index_keeper
+from crescando.engine.scan.joins import indexed
 from crescando.engine.scan.lookups import search
 from crescando.engine.scan.match import keys
 from crescando.engine.storage import index_builds, index_keys, indexes, row_search
@@ -34,6 +36,26 @@ def build_now(table, segment, key):
     with suppress(index_keys.FailingKeyError):
         for _ in index_builds.build(table, segment, key):
             pass
+
+
+def _build_in_snapshot(table, segment, key):
+    found, n_rows = key.read(table, segment, np.arange(segment.n_rows)), segment.n_rows
+    keys, is_keyed = np.zeros(n_rows, np.int64), np.zeros(n_rows, np.bool_)
+    keys[found.keyed], is_keyed[found.keyed] = found.keys, True
+
+    def steps():
+        main = yield from indexes.sort_run(keys, is_keyed, found.nulls)
+        segment.set_index(key.name, indexes.SegmentIndex(frozenset(key.columns), n_rows, main))
+
+    list(steps())
+
+
+def index_at_once(table, key, known, *costs, decide=indexed.index_for_join):
+    """Like `index_for_join`, but first build the indexes that the snapshot lacks."""
+    for segment in table.all_segments() if table.keeper and table.types.keys() >= set(key.columns) else ():
+        if key.name not in segment.indexes:
+            _build_in_snapshot(table, segment, key)
+    return decide(table, key, known, *costs)
 
 
 @contextmanager
@@ -63,6 +85,7 @@ def all_indexed(*, drops=False):
     with ExitStack() as stack:
         for module, values in LOWERED.items():
             stack.enter_context(patch.multiple(module, **values))
+        stack.enter_context(patch.object(indexed, "index_for_join", index_at_once))
         stack.enter_context(patch.object(search.Lookup, "find", building))
         stack.enter_context(patch.object(row_search.RowSearch, "find", counting))
         yield n_served

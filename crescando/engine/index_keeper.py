@@ -153,7 +153,7 @@ class IndexKeeper:
             running[1].close()
         for name, account in list(self._accounts.items()):
             live = self.tables.get(table)
-            if account.table == table and (live is None or account.key.column not in live.types):
+            if account.table == table and (live is None or not _has_columns(live, account.key)):
                 self._accounts.pop(name, None)
                 self._waiting.pop(account, None)
 
@@ -242,13 +242,24 @@ class IndexKeeper:
         account = self._account(table_id, key)
         for segment in segments:
             index = segment.indexes.get(key.name)
-            if index is not None or key.needs_index(segment):
-                _catch_up_or_drop(table, segment, key)
+            _catch_up_or_drop(table, segment, key)
             if index is not None and account.is_kept and index_builds.is_overgrown(index):
                 self._request(account)
         if account.is_kept and table is not self.tables.get(account.table):
             self._request(account)  # Otherwise every snapshot would repeat this work.
         return True
+
+    def index_if_small(self, table_id: int, snapshot: SegmentSet, key: IndexKey) -> None:
+        """Index a small snapshot at once, and its table soon, unless the key has failed to repay a build.
+
+        A join would otherwise be compiled twice, which costs more than this.
+        """
+        account = self._account(table_id, key)
+        if snapshot.n_stored <= index_builds.CAUGHT_UP_ROWS and (account.is_due or account.balance >= 0):
+            account.is_due, account.cost = True, _cost(key, snapshot.n_stored)
+            self._request(account)
+            for segment in snapshot.all_segments():
+                _catch_up_or_drop(snapshot, segment, key)
 
     def _give_up(self, account: Account) -> None:
         account.is_kept = account.is_due = False
@@ -288,13 +299,13 @@ class IndexKeeper:
     def _tend(self, account: Account) -> Generator[None, None, bool]:
         """Build or update the index of each segment; return False if there is no memory for that."""
         key, table = account.key, self.tables.get(account.table)
-        if table is None or key.column not in table.types:
+        if table is None or not _has_columns(table, key):
             return False
         for segment in list(table.all_segments()):
             index = segment.indexes.get(key.name)
             if not (segment.n_rows and segment in table.all_segments()):
                 continue
-            if index is None and not (account.is_due and key.needs_index(segment)):
+            if index is None and not account.is_due:
                 continue
             if (
                 index is None
@@ -330,6 +341,10 @@ class IndexKeeper:
 def _segments(table: SegmentSet) -> list[Segment]:
     """List the segments of a table that another thread may be changing."""
     return [each for segments in table.segments[:] for each in segments[:]]
+
+
+def _has_columns(table: SegmentSet, key: IndexKey) -> bool:
+    return all(each in table.types for each in key.columns)
 
 
 def _cost(key: IndexKey, n_rows: int) -> float:

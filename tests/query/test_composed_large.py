@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from crescando.engine.scan.joins.kept import KeptIndex
+from crescando.engine.storage.indexes import SegmentIndex
 from crescando.engine.storage.zones import Zones
 from tests.query.composed.large.engine import PATHS, ZONED_ROWS
 from tests.query.composed.large.history import EVENTS, differences
@@ -47,9 +47,8 @@ def test_the_numpy_kernels_agree_on_small_zones(run, seed):
 
 
 @full_only
-def test_a_kept_lookup_that_misses_appended_rows_is_found(run, monkeypatch):
-    uncovered = KeptIndex.uncovered
-    monkeypatch.setattr(KeptIndex, "uncovered", lambda *args: [x for x in uncovered(*args) if x[0] == 0])
+def test_an_index_that_misses_appended_rows_is_found(run, monkeypatch):
+    monkeypatch.setattr(SegmentIndex, "n_behind", lambda index, _: len(index.request) - 1)
     difference, _ = run(4, 5)
 
     assert difference.found.rows != difference.expected.rows

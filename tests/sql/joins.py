@@ -13,7 +13,7 @@ from unittest.mock import Mock, patch
 
 import crescando
 from crescando.engine import group_filters
-from crescando.engine.scan.joins import kept
+from crescando.engine.scan.joins import indexed
 from crescando.engine.scan.match import sampling
 from crescando.engine.scan.programs import (
     assembler,
@@ -26,8 +26,10 @@ from crescando.engine.scan.programs import (
     teams,
     totals,
 )
+from crescando.engine.storage import indexes
 from crescando.errors import CrescandoError
 from crescando.query.execute.joins import scheduler
+from tests.indexing import index_at_once
 from tests.sql.paths import duckdb_runs, in_duckdb
 
 STATEMENTS_PER_LOAD = 15
@@ -201,7 +203,8 @@ SMALL_LIMITS = [
     (operands, "NODES_MAX", 1),
     (group_filters, "FILTERED_GROUPS_MIN", 0),
     (totals, "FILTERED_CHUNK_GROUPS", 4),
-    (kept, "SPAN_MIN", -(10**9)),
+    (indexed, "index_for_join", index_at_once),
+    (indexes, "RANKED_SPAN_MIN", 0),
     (sampling, "ZONED_ROWS_MIN", 0),
     (sampling, "CLUSTERING_MIN", 0),
 ]

@@ -18,6 +18,13 @@ ENTRY_ROW_BITS = 20
 FINGERPRINT_FACTOR, FINGERPRINT_SHIFT = 0x2545_F491_4F6C_DD1D, 32 + ENTRY_ROW_BITS
 """A fingerprint is the key times the first, shifted right by the second as an unsigned word."""
 
+FINGERPRINTED_SPAN = 2396
+"""Keys that differ by no more than this have different fingerprints."""
+
+RANK_BITS = 32
+"""A word of a run's *ranks* stands for so many consecutive values, from the least key on. Its low bits tell
+which are keys, and its high bits count the keys before those. A join thus finds an entry without a search."""
+
 POINTS, RANGE, COMPUTED, NULLS, ANY = range(5)
 """The kinds of tests. The first three have a list of keys, the ends of an interval, and the keys of a
 function's results, which only an index knows. The others accept the rows with NULL, and all rows."""

@@ -165,6 +165,14 @@ def _value(described: int, row: int) -> Any:
 
 
 @inlined
+def has_value(layout: Any, column: Any, place: Any, value: Any) -> Any:
+    """Return whether a column has a value, and not NULL, at a place."""
+    described, row = _column_of(layout, place >> ROW_BITS, column), place & _ROW_MASK
+    bits = words(described)[VALID]
+    return _value(described, row) == value and (not bits or load_u8(bits + (row >> 3)) >> (row & 7) & 1 != 0)
+
+
+@inlined
 def _may_wrap(column: Any) -> Any:
     """Return whether a stored number can stand for a value only by wrapping around in its type."""
     if column[BASE] == 0 and column[SCALE] == 1:

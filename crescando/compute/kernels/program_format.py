@@ -73,8 +73,11 @@ GUARD = 14
 
 Without a mask, its target may be a.
 """
-KEPT = 15
-"""The live place of key a in a kept index, or -1. The slots from x on describe it; slot y has the layout."""
+PROBE = 15
+"""The live place of key a in an index, or -1. The further inputs are the values of the key's columns.
+
+Slot x has the address of a description (`program_probes`), the next its number of runs, and y the layout.
+"""
 FIND = 16
 """The number of the group with the inputs as its keys, or -1, in the frame at the address in slot x."""
 TAKE = 17

@@ -13,8 +13,8 @@ import numpy as np
 from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.base import I64, Mask
 from crescando.compute.kernels.comparing import float_keys
-from crescando.compute.kernels.program_columns import ROW_MASK, Layout, gather, view
-from crescando.compute.kernels.query_sets import HASH_KEY
+from crescando.compute.kernels.program_columns import Layout, gather, view
+from crescando.compute.kernels.program_probes import probe
 
 Step = Callable[..., I64 | None]
 
@@ -146,28 +146,8 @@ def _guard(frame: Frame, code: Instruction, a: I64, mask: I64 | None = None) -> 
     return guarded
 
 
-def _probed(table: I64, keys: I64) -> I64:
-    """Look up keys in a hash table whose rows have a key and a place, which is negative in a free slot."""
-    slots = home_slots((keys.view(np.uint64) * HASH_KEY).view(np.int64), len(table))
-    rows = np.arange(len(keys))
-    while len(rows):
-        entries = table[slots[rows]]
-        rows = rows[(entries[:, 1] >= 0) & (entries[:, 0] != keys[rows])]
-        slots[rows] = slots[rows] + 1 & len(table) - 1
-    return table[:, 1][slots]
-
-
-def _kept(frame: Frame, code: Instruction, keys: I64) -> I64:
-    """Look up a `joins.entries`, and translate the index's numbers of segments into the layout's."""
-    address, size, low, is_hashed, segment_numbers, last_number = frame.slots[code.x : code.x + 6]
-    if is_hashed:
-        entries = _probed(view(address, 2 * size).reshape(size, 2), keys)
-    else:
-        entries = gather(address, _clamped(keys - low, size - 1), np.int32) - 1
-    segments = gather(segment_numbers, _clamped(entries >> ops.ROW_BITS, last_number))
-    places, is_live = segments << ops.ROW_BITS | entries & ROW_MASK, segments >= 0
-    is_live[is_live] = Layout(frame.slots[code.y]).liveness(places[is_live])
-    return np.where(is_live, places, -1)
+def _probe(frame: Frame, code: Instruction, keys: I64, *values: I64) -> I64:
+    return probe(Layout(frame.slots[code.y]), frame.slots[code.x], frame.slots[code.x + 1], keys, values)
 
 
 def _take(frame: Frame, code: Instruction, _: I64, positions: I64) -> I64:
@@ -275,7 +255,7 @@ ROW_STEPS: dict[int, Step] = {
     ops.CHOOSE: lambda frame, code, a, b, c: a & b | ~a & c,
     ops.FLOAT_KEY: lambda frame, code, a: float_keys(a.view(np.float64)),
     ops.GUARD: _guard,
-    ops.KEPT: _kept,
+    ops.PROBE: _probe,
     ops.STEPS: _steps,
     ops.TAKE: _take,
     ops.KEEP: _keep,

@@ -22,8 +22,6 @@ from crescando.compute.kernels.jit import compiled, inlined
 from crescando.compute.kernels.program_columns_compiled import (
     WITH_LOCK,
     first_candidate,
-    has_tombstones,
-    is_live,
     list_members,
     load,
     load_validity,
@@ -67,7 +65,7 @@ from crescando.compute.kernels.program_loops import (
     within_64,
     words,
 )
-from crescando.compute.kernels.query_sets import HASH_KEY
+from crescando.compute.kernels.program_probes_compiled import probe
 
 _STEP_WORK, _MEMBER_STEPS = 256, 6
 """The work of one test of a zone, and the multiple of it for one with members. An instruction counts one unit
@@ -131,37 +129,6 @@ def _steps(n: Any, out: Any, keys: Any, arguments: Any) -> None:
             first += size >> 1 if starts[first + (size >> 1)] <= keys[i] else 0
             size -= size >> 1
         out[i] = values[first + (starts[first] <= keys[i])]
-
-
-@inlined
-def _kept(n: Any, into: Any, keys: Any, index: Any, layout: Any) -> None:
-    """Look up a `joins.entries`, and translate the index's numbers of segments into the layout's."""
-    out, address, size, low, is_hashed = words(into), index[0], index[1], index[2], index[3]
-    if is_hashed:
-        table, n_spare_bits = words(address), 64 - count_bits(size - 1)
-        for i in range(n):
-            slot = shift_right(np.int64(np.uint64(keys[i]) * HASH_KEY), n_spare_bits)
-            while table[2 * slot + 1] >= 0 and table[2 * slot] != keys[i]:
-                slot = slot + 1 & size - 1
-            out[i] = table[2 * slot + 1]
-    else:
-        for i in range(n):
-            out[i] = halves(address)[clamped(subtract(keys[i], low), size - 1)] - 1
-    segments, last_number = words(index[4]), index[5]
-    number = clamped(out[0] >> ROW_BITS, last_number)
-    only, first = segments[number], number << ROW_BITS
-    is_dense = only >= 0 and rows_of(layout, only) > 0 and not has_tombstones(layout, only)
-    if is_dense and are_within(into, n, first, rows_of(layout, only) - 1):  # All are in one segment.
-        shift(into, n if only != number else 0, into, 0, 0, 0, 0, (only << ROW_BITS) - first)
-        return
-    if last_number == 1 and segments[0] == 0 and not has_tombstones(layout, 0):  # One segment.
-        n_rows = rows_of(layout, 0)
-        for i in range(n):
-            out[i] = out[i] if is_up_to(out[i], n_rows - 1) else -1
-        return
-    for i in range(n):
-        segment, row = segments[clamped(out[i] >> ROW_BITS, last_number)], out[i] & (1 << ROW_BITS) - 1
-        out[i] = segment << ROW_BITS | row if segment >= 0 and is_live(layout, segment, row) else -1
 
 
 @compiled(types.void(INT, INT, INT))
@@ -254,8 +221,8 @@ def _compute(at: int, instruction: int, n: int) -> None:
             out[i] = NAN_KEY if magnitude > 0x7FF << 52 else key
     elif operation == ops.STEPS:
         _steps(n, out, a, words(slots + 8 * x))
-    elif operation == ops.KEPT:
-        _kept(n, into, a, words(slots + 8 * x), arguments[y])
+    elif operation == ops.PROBE:
+        probe(at, instruction, n)
     else:
         find(at, instruction, n)
 

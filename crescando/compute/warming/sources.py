@@ -12,6 +12,7 @@ SOURCES = Path(kernels.__file__).resolve().parent
 FIRST = (
     "program_columns",
     "program_groups",
+    "program_probes",
     "programs",
     "comparing",
     "rows",

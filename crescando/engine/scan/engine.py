@@ -259,7 +259,7 @@ class ScanEngine:
         self._survey = Survey()
         resources = Resources(
             self._evaluator,
-            self._joins.indexes,
+            self._joins.translations,
             Memos(),
             Buffers(),
             READ_BYTES_MAX,

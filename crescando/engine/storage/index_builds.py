@@ -20,7 +20,7 @@ RECENT_SHARE, RECENT_ROWS_MIN = 1 / 16, 1 << 12
 
 def build(table: SegmentSet, segment: Segment, key: IndexKey) -> Generator[None, None, bool]:
     """Build an index of a segment, or return False if it changes too much. It may raise `FailingKeyError`."""
-    with closing(StaleRows(segment, (key.column,))) as stale:
+    with closing(StaleRows(segment, key.columns)) as stale:
         zones, n_rows, step = segment.zones, segment.n_rows, key.step_rows(table)
         keys, is_keyed, nulls = np.empty(n_rows, np.int64), np.zeros(n_rows, np.bool_), []
         for start in range(0, n_rows, step):
@@ -34,7 +34,7 @@ def build(table: SegmentSet, segment: Segment, key: IndexKey) -> Generator[None,
             if segment.zones is not zones or segment not in table.all_segments():
                 return False
         main = yield from sort_run(keys, is_keyed, np.concatenate(nulls))
-        index = SegmentIndex(key.column, n_rows, main)
+        index = SegmentIndex(frozenset(key.columns), n_rows, main)
         if segment.zones is not zones or not index.note(stale.take(n_rows, n_rows)):
             return False
         segment.set_index(key.name, index)
@@ -46,7 +46,7 @@ def catch_up(table: SegmentSet, segment: Segment, key: IndexKey) -> bool:
 
     It may raise `FailingKeyError`.
     """
-    index, n_rows = segment.indexes.get(key.name) or SegmentIndex(key.column, 0), segment.n_rows
+    index, n_rows = segment.indexes.get(key.name) or SegmentIndex(frozenset(key.columns), 0), segment.n_rows
     n_behind = index.n_behind(n_rows)
     if n_behind > min(CAUGHT_UP_ROWS, key.step_rows(table)) or is_overgrown(index, 4 / 3):
         return False

@@ -1,4 +1,4 @@
-"""What an index maps to rows: the order keys or codes of a column, or the results of a function of it."""
+"""What an index maps to rows: the order keys or codes of columns, or the results of a function of one."""
 
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from crescando.common.lazy import lazy_import
-from crescando.compute.columns.sequential_codes import SequentialCodes
 from crescando.compute.columns.sort_keys import I64, order_keys
 from crescando.compute.expressions.frame import RowFrame, Selection
 from crescando.compute.expressions.fused import Evaluator
 from crescando.compute.expressions.row_hash import hash_row, hash_rows
+from crescando.compute.expressions.values import both_valid
 from crescando.compute.guard import GUARD, call_with
 from crescando.compute.statement.shape import Apply
 from crescando.engine.plan import calls_in
@@ -29,6 +29,9 @@ else:
 
 STEP_ROWS, COMPUTED_STEP_ROWS, INTERPRETED_STEP_ROWS, STEP_BYTES = 1 << 16, 1 << 14, 1 << 10, 1 << 20
 """The most rows, and string bytes, whose keys take a few milliseconds."""
+
+KEY_FACTOR = 0x2545_F491_4F6C_DD1D
+"""Combines the keys of several columns. Different values can have the same combination."""
 
 _HASH_SHIFT = 21
 """The hash of a string is shortened so that `indexes.sort_run` needs one pass."""
@@ -49,7 +52,7 @@ class RowKeys(NamedTuple):
 
 
 class IndexKey(NamedTuple):
-    """A `column`, or a `function` of it with the `parameters` of some operation.
+    """A `column`, a `function` of it with the `parameters` of some operation, or for a join, it and `others`.
 
     Equal keys have the same `name`, which is the id of a plain column.
     """
@@ -58,6 +61,17 @@ class IndexKey(NamedTuple):
     column: int
     function: Apply | None = None
     parameters: tuple[Any, ...] = ()
+    others: tuple[int, ...] = ()
+
+    @classmethod
+    def of_columns(cls, column: int, *others: int) -> IndexKey:
+        """Return the key of plain columns."""
+        return cls((column, *others) if others else column, column, others=others)
+
+    @property
+    def columns(self) -> tuple[int, ...]:
+        """All columns that it reads."""
+        return self.column, *self.others
 
     def trimmed(self) -> IndexKey:
         """Return it without the parameters that its function does not use, which may be large."""
@@ -74,10 +88,6 @@ class IndexKey(NamedTuple):
         n_rows = INTERPRETED_STEP_ROWS if is_interpreted else COMPUTED_STEP_ROWS
         longest = table.dictionaries[self.column].longest if self.column in table.dictionaries else 0
         return max(min(n_rows, STEP_BYTES // (longest + 1)), 1)
-
-    def needs_index(self, segment: Segment) -> bool:
-        """Return False for sequential codes, which are in order already."""
-        return self.function is not None or not isinstance(segment.data[self.column], SequentialCodes)
 
     def read(self, table: SegmentSet, segment: Segment, rows: I64) -> RowKeys:
         """Return the keys of some ascending rows, or raise `FailingKeyError`."""
@@ -99,9 +109,12 @@ class IndexKey(NamedTuple):
             if value.error is not None and value.error.any():
                 raise FailingKeyError
             keys = hash_rows([value]).data >> _HASH_SHIFT if value.type.is_textual else order_keys(value.data)
-        if value.valid is None:
+        valid = value.valid
+        for other in map(source.column, self.others):
+            keys, valid = keys * KEY_FACTOR + order_keys(other.data), both_valid(valid, other.valid)
+        if valid is None:
             return RowKeys(rows, keys, _NO_ROWS)
-        return RowKeys(rows[value.valid], keys[value.valid], rows[~value.valid])
+        return RowKeys(rows[valid], keys[valid], rows[~valid])
 
 
 def key_of_result(value: Any) -> int:

@@ -22,8 +22,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.compute.columns.descriptor import Descriptor
-from crescando.compute.columns.sort_keys import I64, Mask, expand_ranges, sorted_distinct
-from crescando.compute.kernels.lookups import ENTRY_ROW_BITS, FINGERPRINT_FACTOR, FINGERPRINT_SHIFT
+from crescando.compute.columns.sort_keys import I64, KEY_MIN, Mask, expand_ranges, sorted_distinct
+from crescando.compute.kernels.lookups import ENTRY_ROW_BITS, FINGERPRINT_FACTOR, FINGERPRINT_SHIFT, RANK_BITS
 
 FENCE_SHIFT = 4
 
@@ -33,21 +33,44 @@ CHANGED_SHARE, CHANGED_ROWS_MIN = 1 / 128, 1 << 10
 SORTED_ROWS, CONVERTED_ROWS = 1 << 18, 1 << 15
 """The keys that a step of a build sorts, and those that it converts, which stay in the cache."""
 
+RANKED_SPAN_PER_ROW, RANKED_SPAN_MIN = 4.5, 1 << 17
+"""The ranges of keys for which a run has ranks, which take two bits for each value of the range."""
+
 _PREFIX_BITS = 63 - ENTRY_ROW_BITS
 """The bits of a key that can be sorted together with a row."""
 
 _ROW_MASK = (1 << ENTRY_ROW_BITS) - 1
 
+_NO_WORDS: I64 = np.zeros(0, np.int64)
+
 _U32 = NDArray[np.uint32]
 
 
 class Run(NamedTuple):
-    """Rows in the order of their keys; see `kernels.lookups`."""
+    """Rows in the order of their keys; see `kernels.lookups`.
+
+    Attributes
+    ----------
+    high : int
+        The greatest key.
+    is_distinct : bool
+        Whether no key repeats.
+    ranks : array
+        Empty, unless the keys are distinct and have few gaps.
+    """
 
     entries: _U32
     n_keyed: int
     fences: I64
     shift: int
+    high: int = 0
+    is_distinct: bool = True
+    ranks: I64 = _NO_WORDS
+
+    @property
+    def low(self) -> int:
+        """The least key."""
+        return int(self.fences.item(0))
 
     def candidates(self, low: I64, high: I64) -> I64:
         """Return the rows of the entries that may have keys in some closed intervals."""
@@ -56,33 +79,46 @@ class Run(NamedTuple):
         return self.entries[expand_ranges(starts, np.maximum(stops - starts, 0))].astype(np.int64) & _ROW_MASK
 
 
-EMPTY_RUN = Run(np.zeros(0, np.uint32), 0, np.zeros(0, np.int64), 0)
+EMPTY_RUN = Run(np.zeros(0, np.uint32), 0, _NO_WORDS, 0)
 
 
 class SegmentIndex:
-    """The index of the first `n_covered` rows of a segment, on a column or a function of it.
+    """The index of the first `n_covered` rows of a segment, on an `IndexKey` that reads some `columns`.
 
     Attributes
     ----------
+    is_exact : bool
+        Whether no row of its runs has had another key since, unless writers have noted it.
     request : list
         What the kernel receives: the handle of the descriptor, and then the rows that writers have noted.
     """
 
-    __slots__ = ("_n_noted_max", "column", "main", "n_bytes", "n_covered", "recent", "request")
+    __slots__ = ("_n_noted_max", "columns", "is_exact", "main", "n_bytes", "n_covered", "recent", "request")
 
-    def __init__(self, column: int, n_covered: int, main: Run = EMPTY_RUN, recent: Run = EMPTY_RUN) -> None:
-        self.column, self.n_covered, self.main, self.recent = column, n_covered, main, recent
+    def __init__(
+        self,
+        columns: frozenset[int],
+        n_covered: int,
+        main: Run = EMPTY_RUN,
+        recent: Run = EMPTY_RUN,
+        *,
+        is_exact: bool = True,
+    ) -> None:
+        self.columns, self.n_covered, self.main, self.recent = columns, n_covered, main, recent
+        self.is_exact = is_exact
         self._n_noted_max = max(int(CHANGED_SHARE * n_covered), CHANGED_ROWS_MIN)
-        self.n_bytes = sum([each.entries.nbytes + each.fences.nbytes for each in (main, recent)])
+        self.n_bytes = sum(
+            [each.entries.nbytes + each.fences.nbytes + each.ranks.nbytes for each in (main, recent)]
+        )
         descriptor, words = Descriptor(), [n_covered]
-        for entries, n_keyed, fences, shift in main, recent:
+        for entries, n_keyed, fences, shift, *_ in main, recent:
             words += descriptor.hold(entries), n_keyed, len(entries), descriptor.hold(fences), shift
         descriptor.publish(words)
         self.request: list[object] = [descriptor.handle]
 
     def copy(self) -> SegmentIndex:
         """Return an index for another segment with the same rows."""
-        copied = SegmentIndex(self.column, self.n_covered, self.main, self.recent)
+        copied = SegmentIndex(self.columns, self.n_covered, self.main, self.recent, is_exact=self.is_exact)
         copied.request += self.request[1:]
         return copied
 
@@ -122,8 +158,14 @@ class SegmentIndex:
         places = recent.fences.searchsorted(keys)
         entries = np.insert(recent.entries, places, _entries(keys, keyed[order]))
         entries = np.concatenate((entries, nulls.astype(np.uint32)))
-        recent = Run(entries, recent.n_keyed + len(keys), np.insert(recent.fences, places, keys), 0)
-        return SegmentIndex(self.column, n_rows, self.main, recent)
+        fences = np.insert(recent.fences, places, keys)
+        recent = Run(entries, len(fences), fences, 0, int(fences.max(initial=KEY_MIN)), _are_distinct(fences))
+        if len(fences) and _has_few_gaps(recent):
+            is_present = np.zeros(recent.high - recent.low + 1, np.bool_)
+            is_present[fences - recent.low] = True
+            recent = recent._replace(ranks=_ranks(is_present))
+        is_exact = self.is_exact and len(self.request) == 1
+        return SegmentIndex(self.columns, n_rows, self.main, recent, is_exact=is_exact)
 
 
 def sort_run(keys: I64, is_keyed: Mask, nulls: I64) -> Generator[None, None, Run]:
@@ -131,8 +173,8 @@ def sort_run(keys: I64, is_keyed: Mask, nulls: I64) -> Generator[None, None, Run
     if not (n_keyed := int(np.count_nonzero(is_keyed))):
         return EMPTY_RUN._replace(entries=nulls.astype(np.uint32))
     present = keys if n_keyed == len(keys) else keys[is_keyed]
-    least = int(present.min())
-    n_lost_bits = max((int(present.max()) - least).bit_length() - _PREFIX_BITS, 0)
+    least, greatest = int(present.min()), int(present.max())
+    n_lost_bits = max((greatest - least).bit_length() - _PREFIX_BITS, 0)
     del present
     # Sorting keys and rows as one word is several times faster than `argsort`.
     words, n_filled = np.empty(n_keyed, np.int64), 0
@@ -150,12 +192,36 @@ def sort_run(keys: I64, is_keyed: Mask, nulls: I64) -> Generator[None, None, Run
     if n_lost_bits:
         yield from _order_by_lost_bits(words, keys, least, n_lost_bits)
     entries = np.empty(len(words) + len(nulls), np.uint32)
-    entries[len(words) :] = nulls
+    entries[len(words) :], is_distinct = nulls, True
     for part in _parts(len(words)):
         rows = words[part] & _ROW_MASK
+        is_distinct = is_distinct and _are_distinct(words[part.start : part.stop + 1] >> ENTRY_ROW_BITS)
         entries[part] = _entries(keys[rows] if n_lost_bits else (words[part] >> ENTRY_ROW_BITS) + least, rows)
         yield
-    return Run(entries, len(words), keys[words[:: 1 << FENCE_SHIFT] & _ROW_MASK], FENCE_SHIFT)
+    fences = keys[words[:: 1 << FENCE_SHIFT] & _ROW_MASK]
+    run = Run(entries, len(words), fences, FENCE_SHIFT, greatest, is_distinct)
+    if not _has_few_gaps(run):
+        return run
+    is_present = np.zeros(greatest - least + 1, np.bool_)
+    for part in _parts(len(words)):
+        yield
+        is_present[words[part] >> ENTRY_ROW_BITS] = True
+    return run._replace(ranks=_ranks(is_present))
+
+
+def _has_few_gaps(run: Run) -> bool:
+    return run.is_distinct and run.high - run.low < max(RANKED_SPAN_PER_ROW * run.n_keyed, RANKED_SPAN_MIN)
+
+
+def _ranks(is_present: Mask) -> I64:
+    packed = np.packbits(is_present, bitorder="little")
+    bits = np.append(packed, np.zeros(-len(packed) % 4, np.uint8)).view("<u4").astype(np.int64)
+    counts = np.bitwise_count(bits)
+    return (counts.cumsum(dtype=np.int64) - counts) << RANK_BITS | bits
+
+
+def _are_distinct(ascending: I64) -> bool:
+    return bool((ascending[1:] != ascending[:-1]).all())
 
 
 def _parts(n: int) -> list[slice]:

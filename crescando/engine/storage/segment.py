@@ -254,7 +254,7 @@ class Segment(SegmentData):
         if self._locator is not None and all(origins[key][0] is self for key in self._locator.key_ids):
             fork.locator(tuple(self._locator.key_ids)).adopt(self._locator)
         for name, index in self.indexes.items():
-            if origins.get(index.column) == (self, index.column):
+            if all(origins.get(each) == (self, each) for each in index.columns):
                 fork.set_index(name, index.copy())
         self._share_with(fork)
         return fork
@@ -422,7 +422,7 @@ class Segment(SegmentData):
     def note_update(self, column_ids: Iterable[int], rows: I64 | int) -> None:
         """Record that rows in use are overwritten; every writer of the arrays must call this."""
         for name, index in self.indexes.items() if self.indexes else ():
-            if index.column in column_ids and not index.note(rows):
+            if not index.columns.isdisjoint(column_ids) and not index.note(rows):
                 self.set_index(name, None)
         if self._zones is None:
             return
@@ -444,7 +444,7 @@ class Segment(SegmentData):
 
     def _note_masked_update(self, column_ids: Collection[int], is_changed: Mask) -> None:
         """Like `note_update`, but list the rows only if a watcher or an index needs them."""
-        if self.watchers or any(each.column in column_ids for each in self.indexes.values()):
+        if self.watchers or not all(each.columns.isdisjoint(column_ids) for each in self.indexes.values()):
             self.note_update(column_ids, is_changed.nonzero()[0])
         else:
             starts = np.arange(0, len(is_changed), zones.ZONE_ROWS)
@@ -734,7 +734,7 @@ class Segment(SegmentData):
         self._histories.pop(column_id, None)
         self._sizes = []
         self._note_rewrite(column_id)
-        self.indexes = {name: each for name, each in self.indexes.items() if each.column != column_id}
+        self.indexes = {name: each for name, each in self.indexes.items() if column_id not in each.columns}
 
     def _note_rewrite(self, column_id: int) -> None:
         """Forget all bounds after a change of a whole column. A checkpoint can still reuse the others."""

@@ -1,4 +1,4 @@
-"""What an engine keeps for its joins: their plans, the copies that clients send, and indexes on unique keys.
+"""What an engine keeps for its joins: their plans, the copies that clients send, and translations of strings.
 
-`scan.programs` executes the joins. Reading order: `engine.join_plan`, reads, entries, translations, kept.
+`scan.programs` executes the joins. Reading order: `engine.join_plan`, reads, translations, indexed.
 """

@@ -1,4 +1,4 @@
-"""Admit the joins that an engine receives, and keep their indexes and copies of tables."""
+"""Admit the joins that an engine receives, and keep their translations and copies of tables."""
 
 from collections import OrderedDict
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from crescando.compute.statement.owned_ranges import WHOLE, coverage
 from crescando.compute.statement.relations import JoinRefusedError, Lack, decode_copy, is_narrowed
 from crescando.compute.statement.shape import Column, Operation
 from crescando.engine.base import Rows
-from crescando.engine.scan.joins.kept import KeptIndexes
+from crescando.engine.scan.joins.translations import Translations
 from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, REFERENCE_RANGE, KeyRange, ProcessId
@@ -95,18 +95,18 @@ class JoinReads:
     """The joins of an engine, and of the readers of its pins."""
 
     def __init__(self) -> None:
-        self.indexes = KeptIndexes()
+        self.translations = Translations()
         self._copies: OrderedDict[tuple[ProcessId, int], tuple[TableCopy, int]] = OrderedDict()
 
     def forget(self) -> None:
-        """Free the copies and the indexes; they are sent or built again when they are needed."""
-        self.indexes.clear()
+        """Free the copies and the translations; they are sent or built again when they are needed."""
+        self.translations.clear()
         self._copies.clear()
 
     @property
     def kept_bytes(self) -> int:
-        """The approximate memory of the copies and the indexes. Any thread may read this."""
-        return self._copy_bytes + self.indexes.n_bytes
+        """The approximate memory of the copies and the translations. Any thread may read this."""
+        return self._copy_bytes + self.translations.n_bytes
 
     @property
     def _copy_bytes(self) -> int:

@@ -38,6 +38,10 @@ class Translations:
         """Their memory."""
         return sum([each.codes.nbytes for each in list(self._known.values())])
 
+    def clear(self) -> None:
+        """Free them until joins need them again."""
+        self._known = {}
+
     def codes(self, source: Dictionary, target: Dictionary) -> NDArray[Any]:
         """Like `Dictionary.codes_in`, but a string that `target` lacks may get a code beyond its end."""
         n_from, n_to, name = len(source), len(target), (ref(source.lineage), ref(target.lineage))

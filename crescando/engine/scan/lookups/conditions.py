@@ -51,7 +51,7 @@ class Condition(NamedTuple):
         """Return the key of the index that can serve it."""
         column = self.test.column
         if self.function is None:
-            return IndexKey(column, column)
+            return IndexKey.of_columns(column)
         return IndexKey(_name_of(self.function, parameters), column, self.function, parameters)
 
 

@@ -12,7 +12,7 @@ from crescando.compute.statement.functions import Cause
 from crescando.compute.statement.row_errors import JOIN_TOO_LARGE
 from crescando.compute.statement.shape import Parameter, Term
 from crescando.engine.memory import UNLIMITED, UNRESERVED_BYTES, Pool, Reservation
-from crescando.engine.scan.joins.kept import KeptIndexes
+from crescando.engine.scan.joins.translations import Translations
 from crescando.engine.scan.programs.buffers import Buffers
 from crescando.engine.scan.programs.facts import Facts, OutdatedError, OverLimitError, ProgramDeclinedError
 from crescando.engine.scan.programs.memos import Memos
@@ -46,12 +46,12 @@ RowSink = Callable[[Any, Any], None]
 class Resources(NamedTuple):
     """What the executions of an engine share.
 
-    Outdated snapshots may retain `bytes_max`, and kept indexes a share of it. One execution may use
-    `read_bytes_max`, if `pool` has that much.
+    Outdated snapshots may retain `bytes_max`. One execution may use `read_bytes_max`, if `pool` has that
+    much.
     """
 
     evaluator: Evaluator
-    indexes: KeptIndexes
+    translations: Translations
     memos: Memos
     buffers: Buffers
     bytes_max: int

@@ -23,7 +23,7 @@ from crescando.engine.scan.programs.binding import WHOLE_SCOPE, Binding, Slots
 from crescando.engine.scan.programs.comparands import Comparands
 from crescando.engine.scan.programs.filters import TableFilter, all_keys
 from crescando.engine.scan.programs.groups import GroupOutput, HasWholeGroups
-from crescando.engine.scan.programs.joins import InPlace, Pause, Scanned
+from crescando.engine.scan.programs.joins import Pause, Scanned, join_in_place
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.pages import Page, row_pages
 from crescando.engine.scan.programs.parts import HeldGroups, HeldRows, Part, StoredTable, array_slots
@@ -207,10 +207,8 @@ class Compiler:
             if not is_direct or inner.number in self._route.in_place | self._route.restricted:
                 rows.translator.drop_rejected()
             if inner.number in self._route.in_place:
-                columns = self._outline.methods.key_columns[inner.number]
-                step = InPlace(join, self._tables[inner.table], columns, self._sample.facts)
-                self._preparations.append(step.prepare)
-                step.emit(rows.translator)
+                key = self._outline.methods.index_keys[inner.number]
+                join_in_place(rows.translator, join, self._tables[inner.table], key)
                 rows.keep([inner.where])
                 self._join_all(rows, inner)
                 rows.keep([join.condition])

@@ -59,9 +59,8 @@ class Facts(msgspec.Struct):
     shares : dict
         By relation, the share of its rows that pass the conjuncts other than its tests, in a sample; for
         groups, in the latest execution.
-    duplicated, unindexed, inexact : set of int
-        The joined relations whose keys repeat, those without a kept index, and those whose index may lead to
-        a row with another key.
+    duplicated : set of int
+        The joined relations whose keys repeat.
     large_memos : Counter
         How many large memos each expression has filled.
     skipped : set of tuple
@@ -92,8 +91,6 @@ class Facts(msgspec.Struct):
     split: set[Term] = msgspec.field(default_factory=set)
     shares: dict[int, float] = msgspec.field(default_factory=dict)
     duplicated: set[int] = msgspec.field(default_factory=set)
-    unindexed: set[int] = msgspec.field(default_factory=set)
-    inexact: set[int] = msgspec.field(default_factory=set)
     large_memos: Counter[Term] = msgspec.field(default_factory=Counter)
     skipped: set[tuple[int, int]] = msgspec.field(default_factory=set)
     dense: set[Term] = msgspec.field(default_factory=set)

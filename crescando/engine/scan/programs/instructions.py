@@ -34,7 +34,7 @@ SIGNATURES = {
     ops.CHOOSE: InstructionFormat("CHOOSE", ("mask", "chosen", "other")),
     ops.FLOAT_KEY: InstructionFormat("FLOAT_KEY", ("value",)),
     ops.GUARD: InstructionFormat("GUARD", ("value", "mask"), ("low", "high")),
-    ops.KEPT: InstructionFormat("KEPT", ("key",), ("@index", "@layout")),
+    ops.PROBE: InstructionFormat("PROBE", ("key", "*values"), ("@index", "@layout")),
     ops.FIND: InstructionFormat("FIND", ("*keys",), ("@frame",)),
     ops.TAKE: InstructionFormat("TAKE", ("value", "positions"), ("is_ascending",)),
     ops.STEPS: InstructionFormat("STEPS", ("key",), ("@steps",)),

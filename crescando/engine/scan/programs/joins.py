@@ -1,7 +1,7 @@
 """The two ways in which a scan finds the partners of its rows.
 
-A table with a unique key can be joined *in place*, through an index that the engine keeps. Any relation can
-be scanned first, and then looked up among the groups of that scan.
+A table with a unique key can be joined *in place*, through an index (`joins.indexed`). Any relation can be
+scanned first, and then looked up among the groups of that scan.
 
 Benchmarks for the thresholds: ``bench-tenants`` and ``bench-joins``.
 """
@@ -20,23 +20,18 @@ from crescando.compute.kernels.merging import ALL_ROWS, OR, merge_at
 from crescando.compute.kernels.program_groups import distribute
 from crescando.compute.statement.relations import RelationJoin
 from crescando.compute.statement.shape import Term
-from crescando.engine.scan.joins.kept import KEY_FACTOR, KeptIndex
 from crescando.engine.scan.programs.assembler import FALSE, PLACES, TRUE, Assembler, Linear
 from crescando.engine.scan.programs.binding import Binding, Slots
-from crescando.engine.scan.programs.facts import Facts, OutdatedError, UnsupportedError
+from crescando.engine.scan.programs.facts import OutdatedError, UnsupportedError
 from crescando.engine.scan.programs.operands import OperandEmitter
 from crescando.engine.scan.programs.parts import HeldRows, Operand, Part, StoredTable, array_slots
-from crescando.engine.scan.programs.scans import ProgramScan, Steps
+from crescando.engine.scan.programs.scans import ProgramScan
+from crescando.engine.storage.index_keys import KEY_FACTOR, IndexKey
 
 if TYPE_CHECKING:
-    from crescando.engine.scan.joins.entries import HashedEntries
     from crescando.engine.scan.programs.keys import Probes, probes_of, translation
 else:
-    lazy_import(globals(), "crescando.engine.scan.joins.entries", "HashedEntries")
     lazy_import(globals(), "crescando.engine.scan.programs.keys", "probes_of", "translation")
-
-KEPT_SHARE = 4
-"""Kept indexes can have the memory of an execution divided by this."""
 
 _LOOKED_UP_MAX = 1 << 10
 """More string keys are translated through their whole dictionary, which is kept."""
@@ -51,67 +46,29 @@ def _is_found(assembler: Assembler, numbers: Linear) -> Linear:
     return assembler.within(numbers, 0, KEY_MAX)
 
 
-class InPlace:
-    """A join through the kept index on some `columns` of a table."""
+def join_in_place(translator: OperandEmitter, join: RelationJoin, table: StoredTable, key: IndexKey) -> None:
+    """Add a table to a scan through an index. The caller applies its filter and the join's condition."""
+    assembler, number = translator.assembler, join.relation.number
 
-    def __init__(
-        self, join: RelationJoin, table: StoredTable, columns: tuple[int, ...], facts: Facts
-    ) -> None:
-        self._join, self._table, self._columns, self._facts = join, table, columns, facts
-        self._trusts_index = False
+    def described(binding: Binding) -> tuple[int, int]:
+        index = binding.states[table.id].indexes[key]
+        return index.words.ctypes.data, len(index.runs)
 
-    def prepare(self, binding: Binding) -> Steps[None]:
-        """Bring the index up to date. The result stays with the state, for the reads that follow."""
-        state, indexes = binding.states[self._table.id], binding.resources.indexes
-        if self._columns not in state.indexes:
-            bytes_max = binding.resources.bytes_max // KEPT_SHARE
-            index = yield from indexes.covering(state.zone_map, self._columns, bytes_max)
-            if index is None:
-                self._facts.unindexed.add(self._join.relation.number)
-                raise OutdatedError
-            numbers = {segment: position for position, segment in enumerate(state.segments)}
-            numbered = index.numbered(state.segments)
-            positions = [numbers[numbered[x]] if x in numbered else -1 for x in range(max(numbered) + 2)]
-            # Scans may be using the entry that another read has added meanwhile.
-            state.indexes.setdefault(self._columns, _described(index, np.array(positions, np.int64)))
-        if self._trusts_index and not state.indexes[self._columns][0].is_exact:
-            self._facts.inexact.add(self._join.relation.number)
-            raise OutdatedError
-
-    def emit(self, translator: OperandEmitter) -> None:
-        """Add the table to a scan. The caller applies its filter and the join's condition."""
-        assembler, join, table, columns = translator.assembler, self._join, self._table, self._columns
-        number = join.relation.number
-        # Only the forms of the keys are needed yet, and instructions without a reader are dropped.
-        translator.parts[number] = Part(table, lambda: FALSE)
-        probes, _, matches = probes_of(translator, join.probes, list(map(translator.coded, join.keys)))
-        key = FALSE
-        for each in probes:
-            key = assembler.add(key.times(KEY_FACTOR), each)
-        slots = Slots(6, lambda binding: binding.states[table.id].indexes[columns][1])
-        places = assembler.emit(ops.KEPT, key, index=slots, layout=table.layout, subject=table.name)
-        matches = assembler.both(matches, _is_found(assembler, places))
-        self._trusts_index = number not in self._facts.inexact
-        if not self._trusts_index:
-            translator.parts[number] = Part(table, lambda: places, is_outer=True)
-            for probe, term in zip(probes, join.keys, strict=True):
-                stored = translator.coded(term)
-                is_equal = assembler.within(assembler.add(stored.numbers.times(-1), probe), 0, 0)
-                matches = assembler.both(matches, assembler.both(is_equal, stored.valid))
-        if join.kind == "left":
-            translator.parts[number] = Part(table, lambda: assembler.either(places, ~matches), is_outer=True)
-        else:
-            assembler.keep(~matches if join.kind == "anti" else matches)
-            translator.parts[number] = Part(table, lambda: places)
-
-
-def _described(index: KeptIndex, positions: I64) -> tuple[KeptIndex, tuple[int, ...], I64]:
-    """Return an index, the slots of `KEPT`, and the positions of its segments, to which they refer."""
-    entries = index.entries
-    is_hashed = isinstance(entries, HashedEntries)
-    low = 0 if isinstance(entries, HashedEntries) else entries.low
-    words = entries.array.ctypes.data, len(entries.array), low, is_hashed
-    return index, (*words, positions.ctypes.data, len(positions) - 1), positions
+    # Only the forms of the keys are needed yet, and instructions without a reader are dropped.
+    translator.parts[number] = Part(table, lambda: FALSE)
+    probes, _, can_match = probes_of(translator, join.probes, list(map(translator.coded, join.keys)))
+    combined = FALSE
+    for each in probes:
+        combined = assembler.add(combined.times(KEY_FACTOR), each)
+    places = assembler.emit(
+        ops.PROBE, combined, *probes, index=Slots(2, described), layout=table.layout, subject=table.name
+    )
+    matches = assembler.both(can_match, _is_found(assembler, places))
+    if join.kind == "left":
+        translator.parts[number] = Part(table, lambda: assembler.either(places, ~matches), is_outer=True)
+    else:
+        assembler.keep(~matches if join.kind == "anti" else matches)
+        translator.parts[number] = Part(table, lambda: places)
 
 
 class _Found(NamedTuple):

@@ -51,7 +51,7 @@ def translation(probe: Operand, key: Operand, binding: Binding) -> I64:
     """Return for each code of one operand that of the other, or else a number that no row has."""
     assert probe.strings is not None
     assert key.strings is not None
-    codes = binding.resources.indexes.translations.codes(probe.strings(binding), key.strings(binding))
+    codes = binding.resources.translations.codes(probe.strings(binding), key.strings(binding))
     return np.ascontiguousarray(codes) if len(codes) else _NO_CODE
 
 

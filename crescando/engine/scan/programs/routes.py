@@ -6,13 +6,20 @@ Benchmarks for the thresholds: ``bench-joins`` and ``bench-refresh``.
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from crescando.common.lazy import lazy_import
 from crescando.compute.statement.relations import Grouped, Relation, RelationJoin, split_id
 from crescando.compute.statement.shape import ColumnRef
 from crescando.engine.scan.programs.binding import Binding
 from crescando.engine.scan.programs.teams import variants_of
 
 if TYPE_CHECKING:
+    from crescando.engine.scan.joins import indexed
     from crescando.engine.scan.programs.filters import TableFilter
+    from crescando.engine.storage import index_keys
+    from crescando.engine.storage.index_keys import IndexKey
+else:
+    lazy_import(globals(), "crescando.engine.scan.joins", "indexed")
+    lazy_import(globals(), "crescando.engine.storage", "index_keys")
 
 RESTRICTED_ROWS_MIN = 1 << 15
 """A scan that keeps fewer rows is not restricted to the keys that will be looked up."""
@@ -23,11 +30,14 @@ SCAN_COST = 100_000
 REFRESHED_ROWS_MAX = 1 << 16
 """A refresh looks up few keys, so it avoids a scan of a joined table that keeps more rows."""
 
-_TESTED, _FOUND, _IN_PLACE, _NUMBERED = 0.15, 1, 3.5, 10
-"""The costs per row of a test, of a lookup among scanned rows and in a kept index, and of being held."""
+_TESTED, _FOUND, _NUMBERED = 0.15, 1, 10
+"""The costs per row of a test, of a lookup among scanned rows, and of being held."""
+
+_CACHED_ROWS = 1 << 18
+"""A lookup among more scanned rows, or among all rows of a table, is no cheaper than one in an index."""
 
 _INERTIA = 1.25
-"""A join leaves a kept index only to save this factor, since it must then compile. The reverse change has no
+"""A join leaves an index only to save this factor, since it must then compile. The reverse change has no
 such threshold, because scans that are underestimated cost far more than a compilation."""
 
 _GUESSED_SHARE = 0.3
@@ -40,7 +50,7 @@ class Route(NamedTuple):
     Attributes
     ----------
     in_place : frozenset of int
-        Those that are joined through a kept index.
+        Those that are joined through an index.
     restricted : frozenset of int
         Those whose scan keeps only the keys that the rows before the join have.
     shares : mapping
@@ -57,19 +67,19 @@ class Methods:
 
     Attributes
     ----------
-    key_columns : dict
+    index_keys : dict
         By relation, the columns that must be unique for a join in place, if it can be one.
     restricting : dict
         By relation, the index of a key by which its scan can be restricted.
     """
 
     def __init__(self, root: Relation, never_in_place: Collection[int]) -> None:
-        self.key_columns: dict[int, tuple[int, ...]] = {}
+        self.index_keys: dict[int, IndexKey] = {}
         self.restricting: dict[int, int] = {}
         for join in (join for relation in root.walk() for join in relation.joins):
             number = join.relation.number
             if number not in never_in_place and (columns := _key_columns(join)):
-                self.key_columns[number] = columns
+                self.index_keys[number] = index_keys.IndexKey.of_columns(*columns)
             for index, (probe, key) in enumerate(zip(join.probes, join.keys, strict=True)):
                 if join.kind != "not in" and type(probe) is ColumnRef and stored_column(join.relation, key):
                     self.restricting.setdefault(number, index)
@@ -83,7 +93,9 @@ def _key_columns(join: RelationJoin) -> tuple[int, ...]:
         return ()
     if join.kind in ("left", "anti") and (relation.where is not None or join.condition is not None):
         return ()
-    columns = [split_id(each.column) for each in join.keys if isinstance(each, ColumnRef)]
+    columns = [
+        split_id(each.column) for each in join.keys if isinstance(each, ColumnRef) and not each.type.is_float
+    ]
     if len(columns) < len(join.keys) or any(number != relation.number for number, _ in columns):
         return ()
     return tuple([column for _, column in columns])
@@ -112,11 +124,11 @@ class Router:
         previous: Route | None = None,
     ) -> None:
         self._previous = previous
-        self._methods, self._unindexed = methods, binding.facts.unindexed
+        self._methods = methods
+        self._states = {number: binding.states[each.key] for number, each in filters.items()}
         self._is_refreshed = binding.facts.is_refreshed and binding.may_reuse
         self._sizes: dict[int, tuple[int, int, float]] = {}
         """By table: its rows, those in the zones that its tests select, and those that pass its filter."""
-        self._copied_shares = {number: binding.states[each.key].share for number, each in filters.items()}
         self._shares: dict[int, float] = {}
         self._n_variants: dict[int, int] = {}
         """By table, how often a team may have to evaluate its filter."""
@@ -149,7 +161,7 @@ class Router:
             share = self._share(relation.source.relation) * self._kept_groups(relation)
         else:
             n_rows, _, n_passing = self._sizes[relation.number]
-            share = self._copied_shares[relation.number] * n_passing / n_rows if n_rows else 0.0
+            share = self._states[relation.number].share * n_passing / n_rows if n_rows else 0.0
         for join in relation.joins:
             own = self._share(join.relation)
             if join.needs_match and join.keys:
@@ -177,18 +189,15 @@ class Router:
         for join in sorted(relation.joins, key=self._rank) if relation.joins[1:] else relation.joins:
             inner, number = join.relation, join.relation.number
             n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
-            is_filtered = inner.where is not None or inner.joins or inner.conditions
             scanning = SCAN_COST + _TESTED * n_selected + _NUMBERED * n_passing + _FOUND * n_rows
+            is_filtered = inner.where is not None or inner.joins or inner.conditions
+            if not is_filtered or n_passing > _CACHED_ROWS:
+                scanning += indexed.ADDRESSED_NS * n_rows
             if self._previous is not None and number in self._previous.in_place:
                 scanning *= _INERTIA
             evaluating = self._n_variants.get(number, 0) * (n_rows - n_selected)
-            is_cheaper = not is_filtered or _IN_PLACE * n_rows + evaluating < scanning
-            if (
-                (is_cheaper or (self._is_refreshed and n_passing > REFRESHED_ROWS_MAX))
-                and n_stored
-                and number in self._methods.key_columns
-                and number not in self._unindexed
-            ):
+            n_lookups = 0 if self._is_refreshed and n_passing > REFRESHED_ROWS_MAX else n_rows
+            if n_stored and self._uses_index(number, n_lookups, scanning - evaluating * (n_lookups > 0)):
                 self._in_place.add(number)
                 self._join_all(inner, n_rows * n_passing / n_stored, share * n_passing / n_stored)
             else:
@@ -200,6 +209,13 @@ class Router:
             kept = min(self._shares[number], 1.0)
             n_rows, share = n_rows * kept, share * kept
         return n_rows
+
+    def _uses_index(self, number: int, n_lookups: float, scan_ns: float) -> bool:
+        key = self._methods.index_keys.get(number)
+        if key is None or indexed.ADDRESSED_NS * n_lookups >= scan_ns:
+            return False
+        state = self._states[number]
+        return indexed.index_for_join(state.table, key, state.indexes, n_lookups, scan_ns)
 
     def _rank(self, join: RelationJoin) -> float:
         return self._shares[join.relation.number]

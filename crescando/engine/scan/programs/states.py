@@ -8,7 +8,7 @@ Benchmark for the threshold: ``bench-dashboards``.
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import ref
 
 import numpy as np
@@ -19,7 +19,6 @@ from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.program_columns import complete_layout
 from crescando.compute.kernels.rows import ALIVE, CAPACITY, COLUMN_WORDS, COLUMNS, DATA, SCALE, WIDTH
 from crescando.compute.statement.owned_ranges import NONE, PART, coverage
-from crescando.engine.scan.joins.kept import KeptIndex
 from crescando.engine.scan.match.extents import ZoneMap
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.storage import zones
@@ -27,6 +26,10 @@ from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
 from crescando.types import Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.joins.indexed import JoinedIndex
+    from crescando.engine.storage.index_keys import IndexKey
 
 _OVERLAP_MAX = 4
 """If the zones of a clustered column cover its range more often than this, it has stray rows."""
@@ -86,8 +89,8 @@ class TableState(TableSnapshot):
         super().__init__(live)
         self.leases: set[ref[Lease]] = set()
         """Those of the reads that have not finished. Each removes itself."""
-        self.indexes: dict[tuple[int, ...], tuple[KeptIndex, tuple[int, ...], I64]] = {}
-        """By their columns, the kept indexes that cover it; see `joins.InPlace`."""
+        self.indexes: dict[IndexKey, JoinedIndex] = {}
+        """Those that its joins have examined."""
         self.segments = [each for segments in self.table.segments for each in segments]
         self.nullable: set[int] = set()
         self.n_rows = 0

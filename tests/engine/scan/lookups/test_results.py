@@ -152,7 +152,7 @@ def _forgetting_updates(behind):
 
 
 def _forgetting_earlier_keys(caught_up):
-    return lambda self, *rows: caught_up(SegmentIndex(self.column, self.n_covered, self.main), *rows)
+    return lambda self, *rows: caught_up(SegmentIndex(self.columns, self.n_covered, self.main), *rows)
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ from crescando.engine.scan.programs.prepared import PreparedShape
 from crescando.engine.scan.programs.routes import Router
 from crescando.engine.scan.results import ResultBuilder
 from tests.composition.direct_scans import through_the_log
+from tests.indexing import index_at_once
 from tests.sql.joins import outcome
 
 METHODS = "in place", "scanned", "restricted"
@@ -35,9 +36,13 @@ def routed(method):
     route = Router.route
 
     def forced(router, root):
-        in_place = router._methods.key_columns.keys() - router._unindexed if method == "in place" else ()
+        found, keys = route(router, root), router._methods.index_keys if method == "in place" else {}
+        states = router._states
+        in_place = [
+            x for x, key in keys.items() if index_at_once(states[x].table, key, states[x].indexes, 0, 1)
+        ]
         restricted = router._methods.restricting if method == "restricted" else ()
-        return route(router, root)._replace(in_place=frozenset(in_place), restricted=frozenset(restricted))
+        return found._replace(in_place=frozenset(in_place), restricted=frozenset(restricted))
 
     return patch.object(Router, "route", forced)
 

@@ -184,7 +184,7 @@ class ZoneChanges:
                 keys = keys[valid[rows]]
             if strings is not None:
                 probes = self._states[link.source].dictionaries[link.probe]
-                keys = self._binding.resources.indexes.translations.codes(strings, probes)[keys]
+                keys = self._binding.resources.translations.codes(strings, probes)[keys]
                 keys = keys[(keys >= 0) & (keys < len(probes))]
             found.append((int(keys.min()), int(keys.max())) if len(keys) else (KEY_MAX, KEY_MIN))
         return found

@@ -1,25 +1,23 @@
-"""Kept indexes give the rows of each snapshot, between writes, and read only what has changed."""
+"""A join through an index finds the rows of its snapshot, between writes and for keys of any spread."""
 
+import time
 from collections import Counter
 from contextlib import ExitStack
-from copy import copy
 from random import Random
 from unittest.mock import patch
 
+import numpy as np
 import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.composition.readers import ReplicaScan
+from crescando.compute.kernels import lookups
 from crescando.compute.kernels import program_format as ops
-from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.joins import kept, translations
-from crescando.engine.scan.programs.execution import Execution
-from crescando.engine.scan.programs.joins import InPlace, Scanned
+from crescando.engine.scan.joins import indexed, translations
+from crescando.engine.scan.programs.joins import Scanned
 from crescando.engine.scan.programs.scans import ProgramScan
 from crescando.engine.scan.programs.states import ALIVE, TableState
-from crescando.engine.storage import zones
-from crescando.errors import DeadlineError
+from crescando.engine.storage import index_keys, indexes, zones
 from tests.composition.direct_scans import through_the_log
 from tests.compute.compiled import using
 from tests.engine.scan.programs.harness import routed, spy
@@ -104,17 +102,18 @@ def first_difference(shop, n_steps):
 def shop(request, monkeypatch):
     monkeypatch.setattr(zones, "ZONE_ROWS", 64)
     monkeypatch.setattr(translations, "STRINGS_MIN", 0)
-    monkeypatch.setattr(kept, "CHUNK_ROWS", 50)
+    # Otherwise the join would scan the table as soon as its runs overlap. The keys are unique all the same.
+    monkeypatch.setattr(indexed, "_are_distinct", lambda _: True)
     with using("numba"), routed("in place"), through_the_log(), crescando.open(timeout_s=120) as store:
         yield Shop(store, Random(getattr(request, "param", 0)))
 
 
+@pytest.mark.parametrize("span_min", [0, indexes.RANKED_SPAN_MIN], ids=["searched", "ranked"])
 @pytest.mark.parametrize(("kernel_set", "shop"), [("numpy", 1), ("numba", 2)], indirect=["shop"])
-def test_lookups_are_right_between_writes_and_on_old_snapshots(shop, kernel_set):
-    n_steps = scaled(18, 60)
-    with using(kernel_set), spy(InPlace, "prepare") as lookups, spy(Scanned, "finish") as scans:
-        assert first_difference(shop, n_steps) is None
-    assert lookups.call_count >= 2 * len(KEYS) * n_steps
+def test_lookups_are_right_between_writes_and_on_old_snapshots(shop, kernel_set, span_min):
+    ranked = patch.multiple(indexes, RANKED_SPAN_MIN=span_min, RANKED_SPAN_PER_ROW=0)
+    with using(kernel_set), ranked, spy(Scanned, "finish") as scans:
+        assert first_difference(shop, scaled(18, 60)) is None
     assert not scans.called
 
 
@@ -126,16 +125,16 @@ def without_tombstones(state, *arguments, initialize=TableState.__init__):
 @pytest.mark.parametrize(
     "bug",
     [
-        (kept.KeptIndex, "versions", lambda index, _: [0] * len(index.columns)),
-        (kept.KeptIndex, "is_exact", property(lambda _: True, lambda *_: None)),
-        (kept._Refresh, "_copy", lambda _: None),
+        (indexes.SegmentIndex, "note", lambda *_: True),
+        (indexes.SegmentIndex, "is_exact", property(lambda _: True, lambda *_: None)),
+        (indexes.SegmentIndex, "n_behind", lambda index, _: len(index.request) - 1),
         (TableState, "__init__", without_tombstones),
         (translations, "_Known", lambda codes, n, _, known=translations._Known: known(codes, n, 10**6)),
     ],
     ids=[
         "ignores changed keys",
         "trusts stale entries",
-        "replaces shared entries",
+        "ignores appended rows",
         "ignores tombstones",
         "ignores new strings",
     ],
@@ -145,41 +144,87 @@ def test_a_planted_bug_is_found(shop, bug):
         assert first_difference(shop, 30) is not None
 
 
-def test_a_key_that_becomes_a_duplicate_finds_both_rows(shop):
-    assert all(is_right(shop.store, shop.rows, each) for each in KEYS)
-    for _ in range(2):
-        shop.update("code", 1, 5)
-        assert all(is_right(shop.store, shop.rows, each) for each in KEYS)
+def test_a_key_that_becomes_a_duplicate_finds_both_rows():
+    with routed("in place"), through_the_log(), crescando.open(timeout_s=120) as store:
+        shop = Shop(store, Random(0))
+        assert all(is_right(store, shop.rows, each) for each in KEYS)
+        for _ in range(2):
+            shop.update("code", 1, 5)
+            assert all(is_right(store, shop.rows, each) for each in KEYS)
 
 
-def test_a_join_reads_only_the_keys_that_a_write_has_touched(shop):
-    def n_read():
-        with spy(kept._Refresh, "_enter") as enter:
-            assert is_right(shop.store, shop.rows, "d.code = f.id")
-        return sum(len(call.args[1]) for call in enter.call_args_list)
-
-    assert n_read() == 240
-    shop.update("v", 3, 7)
-    shop.delete(3)
-    assert n_read() == 0
-    shop.insert(5)
-    assert n_read() == 5
-    shop.update("code", 1, *shop.unused(1, 1))
-    assert 0 < n_read() <= zones.ZONE_ROWS
+def test_the_fingerprints_of_near_keys_differ():
+    distances = np.arange(1, lookups.FINGERPRINTED_SPAN + 2)
+    steps = np.abs(distances * lookups.FINGERPRINT_FACTOR) >> lookups.FINGERPRINT_SHIFT
+    assert steps[:-1].all()
+    assert not steps[-1]
 
 
-def test_indexes_count_as_memory_and_are_reclaimed(shop):
-    with spy(ScanEngine, "_begin_program") as execute:
-        assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
-    engine = execute.call_args.args[0]
-    indexes = engine._joins.indexes
-    with patch.object(kept.KeptIndexes, "n_bytes", 1 << 30):
-        assert engine.statistics()["bytes"] > 1 << 30
-    assert indexes.n_bytes > 16 * 240
+SPREADS = {
+    "consecutive": lambda rng, n: np.arange(n) - 7,
+    "few gaps": lambda rng, n: rng.choice(3 * n, n, replace=False),
+    "many gaps": lambda rng, n: rng.choice(100 * n, n, replace=False),
+    "skewed": lambda rng, n: np.arange(n) ** 3,
+    "extreme": lambda rng, n: np.append(rng.integers(-(2**63), 2**63, n - 2), [-(2**63), 2**63 - 1]),
+}
 
-    engine.reclaim()
-    assert indexes.n_bytes == 0
-    assert is_right(shop.store, shop.rows, "d.code = f.id AND d.zero = f.zero")
+
+def load(store, name, key, **columns):
+    rows = pa.table(columns)
+    store.create_table(name, like=rows, primary_key=key).insert(rows).result()
+
+
+@pytest.mark.parametrize("kernel_set", ["numpy", "numba"])
+@pytest.mark.parametrize("spread", SPREADS)
+def test_keys_of_any_spread_find_only_their_rows(spread, kernel_set):
+    rng = np.random.default_rng(0)
+    keys = SPREADS[spread](rng, 50_000)
+    probes = np.concatenate([keys, keys + 1, keys - 4096, keys + lookups.FINGERPRINTED_SPAN + 1])
+    values = dict(zip(keys.tolist(), range(len(keys)), strict=True))
+    with (
+        using(kernel_set),
+        routed("in place"),
+        crescando.open(timeout_s=120) as store,
+        spy(Scanned, "finish") as scans,
+    ):
+        load(store, "d", "k", k=keys, v=np.arange(len(keys)))
+        load(store, "f", "id", id=np.arange(len(probes)), k=probes)
+        found = store.sql("SELECT f.id, d.v FROM f LEFT JOIN d USING (k)").rows()
+    assert sorted(found) == list(enumerate(map(values.get, probes.tolist())))
+    assert not scans.called
+
+
+@pytest.mark.parametrize("kernel_set", ["numpy", "numba"])
+def test_columns_with_the_same_combination_are_different_keys(kernel_set):
+    with using(kernel_set), routed("in place"), crescando.open() as store, spy(Scanned, "finish") as scans:
+        store.sql("CREATE TABLE d (a BIGINT, b BIGINT, v INT, PRIMARY KEY (a, b))")
+        store.sql("CREATE TABLE f (id INT PRIMARY KEY, a BIGINT, b BIGINT)")
+        pairs = [(n, -n * index_keys.KEY_FACTOR) for n in range(3)]
+        store.table("d").insert([(*pair, n) for n, pair in enumerate(pairs[:2])]).result()
+        store.table("f").insert([(n, *pair) for n, pair in enumerate(pairs)]).result()
+        found = store.sql("SELECT f.id, d.v FROM f LEFT JOIN d USING (a, b) ORDER BY 1").rows()
+    assert found == [(0, 0), (1, 1), (2, None)]
+    assert not scans.called
+
+
+@pytest.mark.real_thresholds
+@pytest.mark.parametrize("key", ["id", "code"])
+def test_a_repeated_join_earns_an_index(key):
+    numbers, deadline = np.arange(100_000), time.monotonic() + 60
+    with crescando.open(reuse=False) as store:
+        load(store, "d", "id", id=numbers, code=numbers, v=numbers % 7)
+        load(store, "f", "id", id=numbers[:5_000], k=numbers[::20])
+        with spy(Scanned, "finish") as scans:
+            for attempt in range(10_000):
+                scans.reset_mock()
+                found = store.sql(
+                    f"SELECT sum(d.v) + ? FROM f LEFT JOIN d ON d.{key} = f.k", [attempt]
+                ).rows()
+                assert found == [(int((numbers[::20] % 7).sum()) + attempt,)]
+                if not scans.called or time.monotonic() > deadline:
+                    break
+        assert attempt > 0
+        assert not scans.called
 
 
 @pytest.mark.parametrize("key", ["number", "name"])
@@ -206,36 +251,3 @@ def test_a_filter_on_the_parent_skips_the_zones_of_its_children(key):
             assert (
                 0 < sum(x.args[0].frame[ops.N_VISITED] for x in scans.call_args_list) * ops.ZONE_ROWS < 30_000
             )
-
-
-def test_an_abandoned_refresh_blocks_no_later_join(shop):
-    with spy(kept.KeptIndexes, "covering") as covering:
-        assert is_right(shop.store, shop.rows, "d.id = f.id")
-    indexes, *arguments = covering.call_args.args
-    indexes.clear()
-    paused = indexes.covering(*arguments)
-    next(paused)
-
-    shop.insert(1)
-    with spy(Scanned, "finish") as scans:
-        handle = shop.store.sql_nowait("SELECT count(d.v) FROM f LEFT JOIN d ON d.id = f.id")
-        with pytest.raises(DeadlineError):
-            handle.result(0.1)
-        paused.close()
-        assert handle.result().rows() == [(len(shop.rows),)]
-        assert is_right(shop.store, shop.rows, "d.id = f.id")
-    assert not scans.called
-
-
-def test_a_declined_statement_ends_the_refreshes_of_its_other_reads(shop):
-    with spy(Execution, "proceed") as proceed, spy(kept.KeptIndexes, "covering") as covering:
-        assert is_right(shop.store, shop.rows, "d.id = f.id")
-    (joining,), (indexes, *arguments) = proceed.call_args.args, covering.call_args.args
-    failed = copy(joining)
-    indexes.clear()
-    failed.results, joining.is_done, joining._steps = None, False, indexes.covering(*arguments)
-    next(joining._steps)
-    assert indexes._writers
-
-    assert ReplicaScan(executions=[failed, joining]).settle()
-    assert not indexes._writers
