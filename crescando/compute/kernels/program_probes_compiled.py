@@ -57,8 +57,8 @@ _BLOCK = VECTOR // 2
 @inlined
 def _ranked_row(entries: Any, ranks: Any, offset: Any, span: Any) -> Any:
     """Return the row of the key at an offset from the least, or -1, without a branch."""
-    bit = clamped(offset, span) & RANK_BITS - 1
-    word = ranks[clamped(offset, span) // RANK_BITS]
+    within = np.uint64(clamped(offset, span))
+    word, bit = ranks[within // np.uint64(RANK_BITS)], np.int64(within % np.uint64(RANK_BITS))
     row = load_u32(entries + 4 * ((word >> RANK_BITS) + count_bits(word & (1 << bit) - 1))) & _ROW_MASK
     return row | (word >> bit & np.int64(is_up_to(offset, span))) - 1
 

@@ -33,9 +33,6 @@ REFRESHED_ROWS_MAX = 1 << 16
 _TESTED, _FOUND, _NUMBERED = 0.15, 1, 10
 """The costs per row of a test, of a lookup among scanned rows, and of being held."""
 
-_CACHED_ROWS = 1 << 18
-"""A lookup among more scanned rows, or among all rows of a table, is no cheaper than one in an index."""
-
 _INERTIA = 1.25
 """A join leaves an index only to save this factor, since it must then compile. The reverse change has no
 such threshold, because scans that are underestimated cost far more than a compilation."""
@@ -190,9 +187,8 @@ class Router:
             inner, number = join.relation, join.relation.number
             n_stored, n_selected, n_passing = self._sizes[inner.driving.number]
             scanning = SCAN_COST + _TESTED * n_selected + _NUMBERED * n_passing + _FOUND * n_rows
-            is_filtered = inner.where is not None or inner.joins or inner.conditions
-            if not is_filtered or n_passing > _CACHED_ROWS:
-                scanning += indexed.ADDRESSED_NS * n_rows
+            # If a scan keeps most of a table, a lookup among its rows is no cheaper than one in an index.
+            scanning += indexed.ADDRESSED_NS * n_rows * (n_passing / max(n_stored, 1)) ** 2
             if self._previous is not None and number in self._previous.in_place:
                 scanning *= _INERTIA
             evaluating = self._n_variants.get(number, 0) * (n_rows - n_selected)
