@@ -49,12 +49,12 @@ def index_for_join(
         n_saved = (scan_ns - ADDRESSED_NS * n_lookups) / _SCANNED_ROW_NS
         keeper.on_scanned(table_id, table, key, n_saved, n_declared=int(_has_primary_key(table, key)))
         return False
-    if not index.is_unique:
+    saved_ns = scan_ns - index.lookup_ns * n_lookups
+    if saved_ns <= 0 or not index.is_unique:
         keeper.on_failed(table_id, key)
         return False
-    if (saved_ns := scan_ns - index.lookup_ns * n_lookups) > 0:
-        keeper.on_served(table_id, key, saved_ns / _SCANNED_ROW_NS)
-    return saved_ns > 0
+    keeper.on_served(table_id, key, saved_ns / _SCANNED_ROW_NS)
+    return True
 
 
 def _has_primary_key(table: ScanTable, key: IndexKey) -> bool:
