@@ -1,12 +1,18 @@
 """Trigonometric functions in degrees. As in PostgreSQL, each is scaled to be exact at 30, 45 or 60."""
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
 
-from crescando.compute.expressions.elementary import DEGREE, acos, asin, atan, atan2, cos, sin
+from crescando.compute.expressions.elementary import applied
+from crescando.compute.kernels import elementary
+from crescando.compute.kernels.elementary import DEGREE
+
+sin, cos = partial(applied, elementary.sin), partial(applied, elementary.cos)
+asin, acos = partial(applied, elementary.asin), partial(applied, elementary.acos)
+atan, atan2 = partial(applied, elementary.atan), partial(applied, elementary.atan2)
 
 
 @cache

@@ -1,15 +1,14 @@
-"""``power()`` with the same result on every platform, as ``exp(y * log(x))`` in `double_double`.
+"""``power()`` with the same result on every platform, as ``exp(y * log(x))`` in `kernels.double_double`.
 
 The error is below one unit in the last place, and a result that float64 can represent is exact.
 """
 
-from typing import Any
-
 import numpy as np
 
 from crescando.compute.expressions.arithmetic import Array, Checked
-from crescando.compute.expressions.double_double import Pair, exp, log
+from crescando.compute.expressions.elementary import applied
 from crescando.compute.expressions.values import errors_where, merge_errors
+from crescando.compute.kernels.elementary import positive_power
 from crescando.compute.statement.functions import Cause
 
 
@@ -22,7 +21,7 @@ def power(base: Array, exponent: Array) -> Checked:
         result = np.where((size > 1) == (y > 0), np.inf, 0.0)
         general = finite & (x != 0) & (y != 2)
         if general.any():
-            result[general] = _positive_power(size[general], y[general])
+            result[general] = applied(positive_power, size[general], y[general])
         result = np.where(y == 2, size * size, result)
         result[size == 1] = 1.0
         result = np.where(np.signbit(x) & (np.abs(np.fmod(y, 2)) == 1), -result, result)
@@ -33,10 +32,3 @@ def power(base: Array, exponent: Array) -> Checked:
     return result, merge_errors(
         errors_where(invalid, Cause.INVALID_ARGUMENT), errors_where(overflow, Cause.OVERFLOW)
     )
-
-
-def _positive_power(x: Any, y: Any) -> Any:
-    if len(x) == 1:
-        x, y = x[0], y[0]  # Scalar arithmetic avoids the overhead of many tiny arrays.
-    # Past these bounds the result is zero or infinite anyway.
-    return exp(log(x) * Pair(np.clip(y, -1e30, 1e30)))

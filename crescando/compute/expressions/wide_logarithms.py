@@ -14,10 +14,10 @@ from numpy.typing import NDArray
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.sort_keys import I64
-from crescando.compute.expressions.double_double import LN2, ONE, Pair, log, two_sum
 from crescando.compute.expressions.unpacked import Unpacked
 from crescando.compute.expressions.values import errors_where
 from crescando.compute.expressions.wide_scalars import QUOTIENT_DIGITS
+from crescando.compute.kernels.double_double import LN2, ONE, Pair, log, two_sum
 from crescando.compute.statement.functions import Cause
 from crescando.schema import DataType
 

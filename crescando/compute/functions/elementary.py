@@ -6,18 +6,17 @@ from typing import Any
 
 import numpy as np
 
-from crescando.compute.expressions import degrees, elementary
+from crescando.compute.expressions import degrees
 from crescando.compute.expressions.arithmetic import Checked
+from crescando.compute.expressions.elementary import applied
 from crescando.compute.expressions.power import power
 from crescando.compute.expressions.values import Value, errors_where, merge_errors
 from crescando.compute.functions.registry import Function, define, register, takes
+from crescando.compute.kernels import elementary
 from crescando.compute.statement.functions import Cause
 from crescando.schema import DataType
 
 _FLOAT = DataType.FLOAT64
-
-_CHUNK_ROWS = 8_192
-"""Keeps the hundreds of temporary arrays of a function in the processor's cache."""
 
 _Test = Callable[[Any, Any], Any]
 """Takes the first argument and the result, and returns where the call fails."""
@@ -28,7 +27,7 @@ def _function(
 ) -> Function:
     def computed(*arguments: Any) -> Any:
         with np.errstate(all="ignore"):
-            result = body(*arguments)
+            result = applied(body, *arguments) if body in elementary.COMPILED else body(*arguments)
         return np.where(result == result, result, np.nan)  # The sign of a NaN depends on the processor.
 
     def scalar(*arguments: float) -> float | Cause:
@@ -37,11 +36,7 @@ def _function(
 
     def vector(*values: Value) -> Checked:
         arrays = np.broadcast_arrays(*(each.data for each in values))
-        result = np.empty(len(arrays[0]))
-        for start in range(0, len(result), _CHUNK_ROWS):
-            # NumPy's scalars are faster than arrays of one value.
-            rows = slice(start, start + _CHUNK_ROWS) if len(result) > 1 else 0
-            result[rows] = computed(*(each[rows] for each in arrays))
+        result = computed(*arrays)
         return result, errors_where(fails(arrays[0], result), cause) if fails else None
 
     name, parameters = body.__name__.lstrip("_"), list(signature(body).parameters)
