@@ -112,12 +112,12 @@ def padded(value: Value, length: int, fill: str, *, is_left: bool) -> Value | No
     return strings.value(joining.joined(parts, len(n_kept)))
 
 
-def trimmed(value: Value, removed: str, *, at_start: bool, at_end: bool) -> Value | None:
+def trimmed(value: Value, removed: str | bytes, *, at_start: bool, at_end: bool) -> Value | None:
     """Remove some characters from the ends of each string."""
-    if not removed.isascii():
+    if isinstance(removed, str) and not removed.isascii():
         return None
     strings, is_kept = _Strings(value), np.ones(256, np.bool_)
-    is_kept[list(removed.encode())] = False
+    is_kept[list(removed.encode() if isinstance(removed, str) else removed)] = False
     kept = np.concatenate([[-1], _offsets(is_kept[strings.heap]), [strings.heap.size]])
     starts = kept[kept.searchsorted(strings.starts)] if at_start else strings.starts
     stops = kept[kept.searchsorted(strings.stops) - 1] + 1 if at_end else strings.stops

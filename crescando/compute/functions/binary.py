@@ -13,10 +13,13 @@ import numpy as np
 from crescando.catalog.datatypes import bytea
 from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.columns.string_heap import StringArray
-from crescando.compute.expressions.values import Value, distinct_codes, new_dictionary
+from crescando.compute.expressions import string_parts
+from crescando.compute.expressions.joining import constant, joined, part_of, strings_of, value_of
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions import byte_vectors as vectors
 from crescando.compute.functions.formatting import check_length
 from crescando.compute.functions.registry import define
-from crescando.compute.functions.vectors import Computed, constant_of, is_small
+from crescando.compute.functions.vectors import Computed, constant_of, is_small, with_constants
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
 from crescando.schema import DataType
 
@@ -49,7 +52,13 @@ def _octets(value: str | bytes) -> int:
     return len(_utf8(value))
 
 
-@_define("bit_length", "bit_length: text -> int4", "bit_length: bytea -> int4", can_fail=False)
+@_define(
+    "bit_length",
+    "bit_length: text -> int4",
+    "bit_length: bytea -> int4",
+    can_fail=False,
+    vector=lambda value: (8 * value.get_dictionary().slices(value.data)[2], None),
+)
 def _bits(value: str | bytes) -> int:
     """The number of bits."""
     return 8 * _octets(value)
@@ -84,17 +93,26 @@ def _format(name: str) -> _Format:
     return _FORMATS[name.lower()]
 
 
+def _hexadecimal(data: Value, prefix: bytes = b"") -> Value | None:
+    if is_small(data) or 2 * data.get_dictionary().longest > STRING_LENGTH_MAX:
+        return None
+    strings, index = strings_of(data)
+    digits = np.frombuffer(bytearray(binascii.hexlify(strings.heap.data)), np.uint8)
+    found = StringArray(digits, 2 * strings.offsets.astype(np.int64))
+    found = joined([constant(prefix), part_of(found)], len(found)) if prefix else found
+    return value_of(found, DataType.STRING).take(index)
+
+
 def _encode_columns(data: Value, name: Value) -> Computed | None:
     """Encode in the format `hex`, in which applications look up their hashes."""
-    dictionary = data.get_dictionary()
-    if is_small(data) or constant_of(name) != "hex" or 2 * dictionary.longest > STRING_LENGTH_MAX:
-        return None
-    used, index = distinct_codes(data.data, len(dictionary))
-    strings = dictionary.take(used)
-    digits = np.frombuffer(bytearray(binascii.hexlify(strings.heap.data)), np.uint8)
-    encoded = new_dictionary(DataType.STRING)
-    codes = encoded.intern_array(StringArray(digits, 2 * strings.offsets.astype(np.int64)))
-    return codes[index], None, encoded
+    return _hexadecimal(data) if constant_of(name) == "hex" else None
+
+
+_unescaped_bytes = with_constants(partial(vectors.without_escapes, DataType.BYTES))
+
+
+def _decode_columns(string: Value, name: Value) -> Computed | None:
+    return _unescaped_bytes(string) if constant_of(name) == "escape" else None
 
 
 @_define("encode", "encode: bytea text -> text", size=lambda data, _: 4 * data, vector=_encode_columns)
@@ -105,13 +123,18 @@ def _encode(data: bytes, name: str) -> str:
     return string
 
 
-@_define("decode", "decode: text text -> bytea")
+@_define("decode", "decode: text text -> bytea", vector=_decode_columns)
 def _decode(string: str, name: str) -> bytes:
     """The inverse of `encode`."""
     return _format(name)[1](_utf8(string))
 
 
-@_define("bytes_to_string", "cast: bytea -> text", size=lambda data: 2 * data + 2)
+@_define(
+    "bytes_to_string",
+    "cast: bytea -> text",
+    size=lambda data: 2 * data + 2,
+    vector=lambda data: _hexadecimal(data, b"\\x"),
+)
 def _output(data: bytes) -> str:
     r"""`\x` and two hexadecimal digits per byte."""
     return "\\x" + _encode(data, "hex")
@@ -125,7 +148,7 @@ def _escaped_output(data: bytes) -> str:
     return string
 
 
-@_define("string_to_bytes", "cast: text -> bytea")
+@_define("string_to_bytes", "cast: text -> bytea", vector=_unescaped_bytes)
 def parse_bytea(string: str) -> bytes:
     """Reads the hex format or the escape format."""
     return bytea.parse(string)
@@ -137,7 +160,7 @@ def _codec(name: str) -> str:
     raise DataError("22023", "invalid encoding name; use UTF8 or LATIN1")
 
 
-@_define("convert_to", "convert_to: text text -> bytea")
+@_define("convert_to", "convert_to: text text -> bytea", vector=with_constants(vectors.to_bytes))
 def _convert_to(string: str, encoding: str) -> bytes:
     """A string in the encoding `UTF8` or `LATIN1`."""
     try:
@@ -146,7 +169,12 @@ def _convert_to(string: str, encoding: str) -> bytes:
         raise DataError("22P05", "a character has no equivalent in this encoding") from None
 
 
-@_define("convert_from", "convert_from: bytea text -> text", size=lambda data, _: 2 * data)
+@_define(
+    "convert_from",
+    "convert_from: bytea text -> text",
+    size=lambda data, _: 2 * data,
+    vector=with_constants(vectors.from_bytes),
+)
 def _convert_from(data: bytes, encoding: str) -> str:
     """The inverse of `convert_to`."""
     codec = _codec(encoding)
@@ -160,7 +188,7 @@ def _convert_from(data: bytes, encoding: str) -> str:
 # Hashes
 
 
-@_define("bytes_md5", "md5: bytea -> text", can_fail=False, duckdb="md5({})")
+@_define("bytes_md5", "md5: bytea -> text", can_fail=False, duckdb="md5({})", vector=vectors.md5_hashes)
 def _md5(data: bytes) -> str:
     """The MD5 hash, in hexadecimal."""
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
@@ -202,13 +230,15 @@ def _crc32c(data: bytes) -> int:
 # Parts
 
 
-@_define("bytes_reverse", "reverse: bytea -> bytea", can_fail=False)
+@_define(
+    "bytes_reverse", "reverse: bytea -> bytea", can_fail=False, vector=with_constants(vectors.reversed_bytes)
+)
 def _reverse(data: bytes) -> bytes:
     """The bytes from the last to the first."""
     return data[::-1]
 
 
-@_define("get_byte", "get_byte: bytea int4 -> int4")
+@_define("get_byte", "get_byte: bytea int4 -> int4", vector=with_constants(vectors.bytes_at))
 def _get_byte(data: bytes, index: int) -> int:
     """The byte at an index from 0."""
     if not 0 <= index < len(data):
@@ -216,20 +246,28 @@ def _get_byte(data: bytes, index: int) -> int:
     return data[index]
 
 
-@_define("set_byte", "set_byte: bytea int4 int4 -> bytea")
+@_define(
+    "set_byte",
+    "set_byte: bytea int4 int4 -> bytea",
+    vector=with_constants(lambda data, index, byte: vectors.with_bits(data, index, 0xFF, byte)),
+)
 def _set_byte(data: bytes, index: int, value: int) -> bytes:
     """Replaces one byte."""
     _get_byte(data, index)
     return data[:index] + bytes([value & 0xFF]) + data[index + 1 :]
 
 
-@_define("get_bit", "get_bit: bytea int8 -> int4")
+@_define("get_bit", "get_bit: bytea int8 -> int4", vector=with_constants(vectors.bits_at))
 def _get_bit(data: bytes, index: int) -> int:
     """The bit at an index from 0; within a byte, the least significant comes first."""
     return _get_byte(data, index // 8) >> index % 8 & 1
 
 
-@_define("set_bit", "set_bit: bytea int8 int4 -> bytea")
+def _set_bits(data: Value, index: int, value: int) -> Computed | None:
+    return vectors.with_bits(data, index // 8, 1 << index % 8, -value) if value in (0, 1) else None
+
+
+@_define("set_bit", "set_bit: bytea int8 int4 -> bytea", vector=with_constants(_set_bits))
 def _set_bit(data: bytes, index: int, value: int) -> bytes:
     """Replaces one bit."""
     change = _get_bit(data, index) ^ value
@@ -238,7 +276,9 @@ def _set_bit(data: bytes, index: int, value: int) -> bytes:
     return _set_byte(data, index // 8, data[index // 8] ^ change << index % 8)
 
 
-@_define("bytes_bit_count", "bit_count: bytea -> int8", can_fail=False)
+@_define(
+    "bytes_bit_count", "bit_count: bytea -> int8", can_fail=False, vector=with_constants(vectors.bit_counts)
+)
 def _bit_count(data: bytes) -> int:
     """The number of bits that are set."""
     return int.from_bytes(data).bit_count()
@@ -251,7 +291,9 @@ def _position(data: bytes, part: bytes) -> int:
 
 
 def _define_trimming(name: str, strip: Callable[[bytes, bytes], bytes]) -> None:
-    @_define(f"bytes_{name}", f"{name}: bytea bytea -> bytea", can_fail=False)
+    vector = with_constants(partial(string_parts.trimmed, at_start=name != "rtrim", at_end=name != "ltrim"))
+
+    @_define(f"bytes_{name}", f"{name}: bytea bytea -> bytea", can_fail=False, vector=vector)
     def trimmed(data: bytes, removed: bytes) -> bytes:
         """Removes bytes as the function of strings removes characters."""
         return strip(data, bytes(set(removed)))

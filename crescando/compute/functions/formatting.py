@@ -9,9 +9,11 @@ from crescando.catalog.datatypes.registry import DataError
 from crescando.catalog.datatypes.unicode_escapes import decoded
 from crescando.compute.expressions import case, string_parts
 from crescando.compute.expressions.values import Value
+from crescando.compute.functions import byte_vectors as vectors
 from crescando.compute.functions.registry import define
-from crescando.compute.functions.vectors import aligned, constant_of, is_small
+from crescando.compute.functions.vectors import aligned, constant_of, is_small, with_constants
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
+from crescando.schema import DataType
 
 _define = partial(define, "formatting")
 
@@ -66,7 +68,12 @@ def _joined(separator: str | None, *parts: str | None) -> str | None:
     return separator.join(known)
 
 
-@_define("quote_ident", "quote_ident: text -> text", size=lambda s: 2 * s + 2)
+@_define(
+    "quote_ident",
+    "quote_ident: text -> text",
+    size=lambda s: 2 * s + 2,
+    vector=with_constants(partial(vectors.identifiers, keyword_bytes_max=max(map(len, KEYWORDS)))),
+)
 def quote_ident(name: str) -> str:
     """A name as SQL, quoted only if necessary."""
     if re.fullmatch("[a-z_][a-z0-9_]*", name) and name not in KEYWORDS:
@@ -75,7 +82,10 @@ def quote_ident(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-@_define("quote_literal", "quote_literal: text -> text", size=lambda s: 2 * s + 3)
+_literals = with_constants(vectors.literals)
+
+
+@_define("quote_literal", "quote_literal: text -> text", size=lambda s: 2 * s + 3, vector=_literals)
 def _literal(value: str) -> str:
     """A value as a string literal."""
     quoted = "E" * ("\\" in value) + "'" + value.replace("'", "''").replace("\\", "\\\\") + "'"
@@ -83,7 +93,13 @@ def _literal(value: str) -> str:
     return quoted
 
 
-@_define("quote_nullable", "quote_nullable: text -> text", accepts_null=True, size=lambda s: 2 * s + 4)
+@_define(
+    "quote_nullable",
+    "quote_nullable: text -> text",
+    accepts_null=True,
+    size=lambda s: 2 * s + 4,
+    vector=lambda value: _literals(value) if value.valid is None else None,
+)
 def _nullable(value: str | None) -> str:
     """A value as a string literal, or the word `NULL`."""
     return "NULL" if value is None else _literal(value)
@@ -153,6 +169,7 @@ def _capitalized(string: str) -> str:
     "overlay: text text int4 int4? -> text",
     "overlay: bytea bytea int4 int4? -> bytea",
     size=lambda string, new, *_: 2 * string + new,
+    vector=with_constants(vectors.overlaid),
 )
 def _overlay[AnyStr: (bytes, str)](
     string: AnyStr, new: AnyStr, start: int, count: int | None = None
@@ -180,7 +197,9 @@ def _names(string: str, is_strict: bool = True) -> list[str]:
     return names
 
 
-@_define("unistr", "unistr: text -> text")
+@_define(
+    "unistr", "unistr: text -> text", vector=with_constants(partial(vectors.without_escapes, DataType.STRING))
+)
 def _unistr(string: str) -> str:
     """The string with its Unicode escapes resolved."""
     return decoded(string, has_letters=True)

@@ -1,36 +1,56 @@
-"""Operators and functions of ``inet`` and ``cidr``."""
+"""Operators and functions of ``inet`` and ``cidr``.
 
+The same code computes single values and columns (`network_vectors`), so it branches only on the width.
+"""
+
+from collections.abc import Callable
 from functools import partial
+from typing import Any
 
+import numpy as np
+
+from crescando.catalog.datatypes import STORED_AS
 from crescando.catalog.datatypes.networks import Address
-from crescando.compute.functions.registry import define
+from crescando.compute.functions.network_vectors import bit_length, least, on_columns, printed, unless
+from crescando.compute.functions.registry import Overload, define, widened
 from crescando.compute.functions.stored import checked
 from crescando.compute.statement.functions import Cause
 
-_fallible = partial(define, "networks")
-_total = partial(define, "networks", can_fail=False)
+
+def _define[F: Callable[..., Any]](
+    operator: str, line: str, *, can_fail: bool, of_columns: Callable[..., Any] | None = None
+) -> Callable[[F], F]:
+    def add(body: F) -> F:
+        kind = widened(STORED_AS[Overload.parse(line)[0].result])
+        vector = partial(on_columns, of_columns or body, kind)
+        return define("networks", operator, line, can_fail=can_fail, vector=vector)(body)
+
+    return add
 
 
-def _common_prefix(a: Address, b: Address) -> int:
-    return min(a.prefix, b.prefix, a.width - (a.number ^ b.number).bit_length())
+_fallible, _total = partial(_define, can_fail=True), partial(_define, can_fail=False)
+
+
+def _common_prefix(a: Address, b: Address) -> Any:
+    return least(least(a.prefix, b.prefix), a.width - bit_length(a.number ^ b.number))
 
 
 @_total("network_overlap", "&&: inet inet -> bool")
 def _overlaps(a: Address, b: Address) -> bool:
     """Whether either network contains or equals the other."""
-    return a.width == b.width and _common_prefix(a, b) == min(a.prefix, b.prefix)
+    return a.width == b.width and _common_prefix(a, b) == least(a.prefix, b.prefix)
 
 
 @_total("network_sub", "<<: inet inet -> bool")
 def _is_inside(a: Address, b: Address) -> bool:
     """Whether `a` is strictly inside the network `b`."""
-    return a.prefix > b.prefix and _overlaps(a, b)
+    return (a.prefix > b.prefix) & _overlaps(a, b)
 
 
 @_total("network_subeq", "<<=: inet inet -> bool")
 def _is_within(a: Address, b: Address) -> bool:
     """Whether `a` is inside the network `b`, or equals it."""
-    return a.prefix >= b.prefix and _overlaps(a, b)
+    return (a.prefix >= b.prefix) & _overlaps(a, b)
 
 
 @_total("network_sup", ">>: inet inet -> bool")
@@ -52,7 +72,8 @@ def _inverted(a: Address) -> Address:
 
 
 def _combined(a: Address, b: Address, number: int) -> Address | Cause:
-    return Address(a.width, max(a.prefix, b.prefix), number) if a.width == b.width else Cause.INVALID_ARGUMENT
+    prefix = -least(-a.prefix, -b.prefix)
+    return Address(a.width, prefix, number) if a.width == b.width else Cause.INVALID_ARGUMENT
 
 
 @_fallible("inetand", "&: inet inet -> inet")
@@ -68,16 +89,16 @@ def _or(a: Address, b: Address) -> Address | Cause:
 
 
 @_fallible("inetpl", "+: inet int8 -> inet")
-def _plus(a: Address, n: int) -> Address | Cause:
+def _plus(a: Address, n: int) -> Any:
     """Adds an offset."""
-    return Cause.OVERFLOW if a.number + n >> a.width else a._replace(number=a.number + n)
+    return unless(a.number + n >> a.width != 0, Cause.OVERFLOW, a._replace(number=a.number + n))
 
 
 _fallible("int8pl_inet", "+: int8 inet -> inet")(lambda n, a: _plus(a, n))
 
 
 @_fallible("inetmi_int8", "-: inet int8 -> inet")
-def _minus(a: Address, n: int) -> Address | Cause:
+def _minus(a: Address, n: int) -> Any:
     """Subtracts an offset."""
     return _plus(a, -n)
 
@@ -85,9 +106,11 @@ def _minus(a: Address, n: int) -> Address | Cause:
 @_fallible("inetmi", "-: inet inet -> int8")
 def _distance(a: Address, b: Address) -> int | Cause:
     """The difference of two addresses."""
+    if a.width != b.width:
+        return Cause.INVALID_ARGUMENT
+    difference = a.number - b.number
     # PostgreSQL subtracts modulo 2**128.
-    difference = (a.number - b.number + (1 << 127)) % (1 << 128) - (1 << 127)
-    return checked(difference) if a.width == b.width else Cause.INVALID_ARGUMENT
+    return difference if a.width == 32 else checked((difference + (1 << 127)) % (1 << 128) - (1 << 127))
 
 
 _total("cidr_to_inet", "cast: cidr -> inet")(lambda a: a)
@@ -99,22 +122,22 @@ def _network(a: Address) -> Address:
     return a.network
 
 
-@_total("network_show", "text cast: inet -> text")
+@_total("network_show", "text cast: inet -> text", of_columns=lambda a: printed(a, np.True_))
 def _string(a: Address) -> str:
     """The address with its prefix length, even if that covers all bits."""
     return a.with_prefix
 
 
-@_total("host", "host: inet -> text")
+@_total("host", "host: inet -> text", of_columns=lambda a: printed(a, np.False_))
 def _host(a: Address) -> str:
     """The address without its prefix length."""
     return a.host
 
 
-_total("inet_abbrev", "abbrev: inet -> text")(str)
+_total("inet_abbrev", "abbrev: inet -> text", of_columns=lambda a: printed(a, a.prefix != a.width))(str)
 
 
-@_total("cidr_abbrev", "abbrev: cidr -> text")
+@define("networks", "cidr_abbrev", "abbrev: cidr -> text", can_fail=False)
 def _abbreviated(a: Address) -> str:
     """Omits the parts of an IPv4 network that are after its prefix."""
     return (
@@ -135,15 +158,17 @@ def _prefix(a: Address) -> int:
 
 
 @_fallible("inet_set_masklen", "set_masklen: inet int4 -> inet")
-def _with_prefix(a: Address, n: int) -> Address | Cause:
+def _with_prefix(a: Address, n: int, *, is_network: bool = False) -> Any:
     """Sets the prefix length; -1 is the maximum."""
-    return a._replace(prefix=a.width if n < 0 else n) if -1 <= n <= a.width else Cause.INVALID_ARGUMENT
+    fits = (n >= -1) & (n <= a.width)
+    found = a._replace(prefix=(n + (n < 0) * (a.width + 1)) * fits)
+    return unless(fits == 0, Cause.INVALID_ARGUMENT, found.network if is_network else found)
 
 
 @_fallible("cidr_set_masklen", "set_masklen: cidr int4 -> cidr")
-def _resized(a: Address, n: int) -> Address | Cause:
+def _resized(a: Address, n: int) -> Any:
     """Sets the prefix length, and clears the bits after it."""
-    return found if isinstance(found := _with_prefix(a, n), Cause) else found.network
+    return _with_prefix(a, n, is_network=True)
 
 
 @_total("broadcast", "broadcast: inet -> inet")

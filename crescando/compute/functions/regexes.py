@@ -4,7 +4,7 @@ Each has a read-only twin, ``collated_NAME``, which takes a collation after the 
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -12,8 +12,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from crescando.catalog.datatypes.array_literals import join_array
+from crescando.catalog.datatypes.arrays import array_type
 from crescando.catalog.datatypes.registry import DataError
+from crescando.compute.expressions.joining import joined, strings_of, value_of
+from crescando.compute.expressions.slices import Slices
 from crescando.compute.expressions.values import Value, distinct_codes
+from crescando.compute.functions.array_packing import packed
 from crescando.compute.functions.registry import (
     FUNCTIONS,
     Function,
@@ -22,7 +26,7 @@ from crescando.compute.functions.registry import (
     operators_of,
     register,
 )
-from crescando.compute.functions.vectors import Computed, constant_of, from_results
+from crescando.compute.functions.vectors import Computed, constant_of
 from crescando.compute.regex import columns
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
 from crescando.schema import DataType
@@ -115,6 +119,42 @@ def _like(string: str, pattern: str, flags: str = "", *, collation: str = "") ->
     return any(_Search(string, pattern, flags, collation))
 
 
+def _first_matches(
+    build: Callable[[list[Slices]], Value], string: Value, pattern: Value, *others: Value, collation: str = ""
+) -> Computed | None:
+    """Compute a function of the first match and its groups, if it has no further arguments."""
+    from crescando.compute.regex.program import compiled
+
+    if others or len(string.data) < columns.ROWS_MIN or (source := constant_of(pattern)) is None:
+        return None
+    try:
+        program = compiled(source, "", collation)
+    except DataError:
+        return None
+    if not (program.is_unambiguous and program.has_ordered_groups):
+        return None
+    strings, index = strings_of(string)
+    if strings.lengths.max() > min(program.bytes_max, _SHORT * _SHORT // (program.n_groups + 1)):
+        return None
+    return build(columns.first_matches(program, strings)).take(index)
+
+
+def _strings(parts: Slices) -> Value:
+    found = value_of(joined([parts.only(parts.lengths >= 0)], len(parts.starts)), DataType.STRING)
+    found.valid = parts.lengths >= 0
+    return found
+
+
+def _arrays(matches: list[Slices]) -> Value:
+    groups, is_found = matches[1:] or matches, matches[0].lengths >= 0
+    starts = np.stack([each.starts[is_found] for each in groups], 1).ravel()
+    lengths = np.stack([each.lengths[is_found] for each in groups], 1).ravel()
+    elements = _strings(Slices(groups[0].heap, starts, lengths))
+    found = packed(elements, len(groups) * is_found, array_type(DataType.STRING))
+    found.valid = is_found
+    return found
+
+
 @_define("regexp_count", "regexp_count: text text int4? text? -> int4")
 def _count(string: str, pattern: str, start: int = 1, flags: str = "", *, collation: str = "") -> int:
     """The number of matches."""
@@ -139,7 +179,11 @@ def _position(
     return len(search.part(0, span[end])) + 1 if (span := search.group(group)) else 0
 
 
-@_define("regexp_substr", "regexp_substr: text text int4? int4? text? int4? -> text")
+@_define(
+    "regexp_substr",
+    "regexp_substr: text text int4? int4? text? int4? -> text",
+    vector=partial(_first_matches, lambda matches: _strings(matches[0])),
+)
 def _part(
     string: str,
     pattern: str,
@@ -155,7 +199,11 @@ def _part(
     return search.part(*span) if (span := search.group(group)) else None
 
 
-@_define("regexp_substring", "substring: text text text? -> text")
+@_define(
+    "regexp_substring",
+    "substring: text text text? -> text",
+    vector=partial(_first_matches, lambda matches: _strings(matches[:2][-1])),
+)
 def _substring(string: str, pattern: str, escape: str | None = None, *, collation: str = "") -> str | None:
     """The first group, or else the match. With an escape character, the pattern is that of `SIMILAR TO`."""
     from crescando.compute.regex import similar
@@ -191,7 +239,7 @@ def _replace_columns(string: Value, *others: Value, collation: str = "") -> Comp
         return None
     used, index = distinct_codes(string.data, len(dictionary))
     found = columns.replaced(program, dictionary.take(used), replacement, is_global="g" in flags)
-    return from_results(found, string.type).take(index)
+    return value_of(found, string.type).take(index)
 
 
 @_define(
@@ -230,7 +278,7 @@ def _replace(string: str, pattern: str, replacement: str, *options: Any, collati
     return "".join(parts)
 
 
-@_define("regexp_match", "regexp_match: text text text? -> _text")
+@_define("regexp_match", "regexp_match: text text text? -> _text", vector=partial(_first_matches, _arrays))
 def _match(string: str, pattern: str, flags: str = "", *, collation: str = "") -> list[str | None] | None:
     """The groups of the first match, or else the match. `regexp_matches` returns these as rows."""
     search = _Search(string, pattern, flags, collation)

@@ -11,17 +11,15 @@ from typing import Any
 
 import numpy as np
 
-from crescando.compute import kernels
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.sort_keys import I64
-from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions import case, string_parts, strings
 from crescando.compute.expressions.patterns import like_matcher
-from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices
-from crescando.compute.expressions.values import Errors, Value, interned
+from crescando.compute.expressions.slices import Incomplete, Slices
+from crescando.compute.expressions.values import Errors, Value
+from crescando.compute.functions import byte_vectors
 from crescando.compute.functions.registry import Function, register, takes
-from crescando.compute.functions.vectors import Computed, constant_of, is_small
-from crescando.compute.kernels.digits import md5_digits
+from crescando.compute.functions.vectors import Computed, constant_of, is_small, with_constants
 from crescando.compute.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.schema import DataType
 
@@ -72,13 +70,6 @@ def _concat_columns(left: Value, right: Value) -> Computed:
     )
 
 
-def _md5_column(value: Value) -> Value:
-    slices, index = distinct_slices(value)
-    digits = kernels.selected(md5_digits)(*slices)
-    dictionary, codes = interned(StringArray(digits, np.arange(0, len(digits) + 1, 32)), STRING)
-    return Value(STRING, codes[index], dictionary=dictionary)
-
-
 def _substr(string: str, start: int, count: int | None = None) -> str | Cause:
     if count is None:
         return string[max(start, 1) - 1 :]
@@ -98,17 +89,6 @@ def _substr_columns(string: Value, start: Value, count: Value | None = None) -> 
     if (count.data < 0).any():
         return None
     return _cutting(lambda _, i, n: (i - 1, i - 1 + n))(string, start, count)
-
-
-def _with_constants(vector: Callable[..., Computed | None]) -> Callable[..., Computed | None]:
-    """Adapt a vectorised function whose arguments after the first are Python values."""
-
-    def adapted(string: Value, *others: Value) -> Computed | None:
-        if is_small(string) or None in (constants := list(map(constant_of, others))):
-            return None
-        return vector(string, *constants)
-
-    return adapted
 
 
 def _containing(string: Value, sought: str) -> Computed | None:
@@ -192,7 +172,7 @@ def _padding(name: str, description: str) -> Function:
     return Function(
         name, "s, n[, t]", description, takes(STRING, INTEGER, STRING, returns=STRING, optional=1),
         partial(_pad, left=name == "lpad"), postgres=(name,), size=lambda s, n, t=0: n,
-        vector=_with_constants(lambda s, n, t=" ": string_parts.padded(s, n, t, is_left=name == "lpad")),
+        vector=with_constants(lambda s, n, t=" ": string_parts.padded(s, n, t, is_left=name == "lpad")),
     )  # fmt: skip
 
 
@@ -252,45 +232,48 @@ register(
         "replace", "s, t, u", "Replaces every `t` with `u`. An empty `t` changes nothing.",
         takes(STRING, STRING, STRING, returns=STRING), _replace,
         postgres=("replace",), size=lambda s, t, u: s * np.maximum(u, 1.0), duckdb="replace({all})",
-        vector=_with_constants(string_parts.replaced),
+        vector=with_constants(string_parts.replaced),
     ),
     Function(
         "reverse", "s", "The characters in reverse order.",
         takes(STRING, returns=STRING), lambda s: s[::-1], postgres=("reverse",), can_fail=False,
+        vector=with_constants(byte_vectors.reversed_bytes),
     ),
     Function(
         "md5", "s", "The MD5 hash of the UTF-8 encoding, in hexadecimal.", takes(STRING, returns=STRING),
         lambda s: hashlib.md5(s.encode(errors="surrogatepass"), usedforsecurity=False).hexdigest(),
-        postgres=("md5",), can_fail=False, size=lambda s: s * 0 + 32, duckdb="md5({all})", vector=_md5_column,
+        postgres=("md5",), can_fail=False, size=lambda s: s * 0 + 32, duckdb="md5({all})",
+        vector=byte_vectors.md5_hashes,
     ),
     Function(
         "repeat", "s, n", "`n` copies; empty unless `n` is positive.", takes(STRING, INTEGER, returns=STRING),
         lambda s, n: Cause.OVERFLOW if len(s) * n > STRING_LENGTH_MAX else s * n,
-        postgres=("repeat",), size=lambda s, n: s * n,
+        postgres=("repeat",), size=lambda s, n: s * n, vector=with_constants(byte_vectors.repeated),
     ),
     Function(
         "split_part", "s, t, n",
         "Field `n` of `s` split at `t`, or the empty string. "
         "A negative `n` counts from the end; 0 is an error.",
         takes(STRING, STRING, INTEGER, returns=STRING), _split_part, postgres=("split_part",),
-        vector=_with_constants(string_parts.split_part),
+        vector=with_constants(string_parts.split_part),
     ),
     Function(
         "strpos", "s, t", "Position of the first `t`, or 0.",
         takes(STRING, STRING, returns=INTEGER), lambda s, t: s.find(t) + 1,
         names=("strpos", "instr"), postgres=("strpos", "position"), can_fail=False, duckdb="strpos({all})",
-        vector=_with_constants(string_parts.positions),
+        vector=with_constants(string_parts.positions),
     ),
     Function(
         "translate", "s, t, u",
         "Replaces each character of `t` with the one at its position in `u`, or removes it if there is none.",
         takes(STRING, STRING, STRING, returns=STRING),
         lambda s, t, u: s.translate({ord(x): u[n : n + 1] for n, x in reversed(list(enumerate(t)))}),
-        postgres=("translate",), can_fail=False,
+        postgres=("translate",), can_fail=False, vector=with_constants(byte_vectors.translated),
     ),
     Function(
         "ascii", "s", "The code point of the first character, or 0.", takes(STRING, returns=INTEGER),
         lambda s: ord(s[0]) if s else 0, postgres=("ascii",), can_fail=False,
+        vector=with_constants(byte_vectors.first_characters),
     ),
     Function(
         "chr", "n", "The character with a code point. 0 and surrogates are errors.",
@@ -301,13 +284,13 @@ register(
     _search(
         "starts_with", "Prefix test, without wildcards.", str.startswith,
         names=("starts_with", "startswith"), postgres=("starts_with",),
-        vector=_with_constants(lambda s, t: _with_affixes(s, t, "")),
+        vector=with_constants(lambda s, t: _with_affixes(s, t, "")),
     ),
     _search(
         "ends_with", "Suffix test.", str.endswith, names=("ends_with", "endswith"),
-        vector=_with_constants(lambda s, t: _with_affixes(s, "", t)),
+        vector=with_constants(lambda s, t: _with_affixes(s, "", t)),
     ),
-    _search("contains", "Substring test.", str.__contains__, vector=_with_constants(_containing)),
+    _search("contains", "Substring test.", str.__contains__, vector=with_constants(_containing)),
     Function(
         "fit_length", "s, n", "The assignment of `s` to a column of length `n`.",
         takes(STRING, INTEGER, returns=STRING), fit_length, names=(), vector=_fit_columns,

@@ -14,6 +14,7 @@ from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.expressions.casts import convert
+from crescando.compute.expressions.distinct import stable_order
 from crescando.compute.expressions.intervals import Spans
 from crescando.compute.expressions.slices import Incomplete
 from crescando.compute.expressions.ties import COSTLY_KEYS
@@ -47,6 +48,9 @@ _IN_KERNELS = frozenset({"like", "ilike", "length", "octet_length", "fit_length"
 """The functions of strings that are too cheap to cache."""
 
 _SMALL_ROWS, _SMALL_BYTES = 16, 2_048
+
+_ROWS_PER_CONSTANT = 32
+"""A call of a vectorised function costs about as much as this many of the scalar one."""
 
 
 def interpreted(term: Apply) -> bool:
@@ -113,10 +117,38 @@ def _computed(function: Function, kind: DataType, values: Sequence[Value]) -> Va
             convert(x, to) if to is DataType.FLOAT64 else x for x, to in zip(values, wanted, strict=True)
         ]
     found: Computed | None = None if function.vector is None else function.vector(*values)
+    if found is None and function.vector is not None:
+        found = _by_constants(partial(_computed, function, kind), values)
     if found is None or isinstance(found, Incomplete):
         scalar = function.on_values([value.type for value in values])
         return completed(found, scalar, values, kind, accepts_null=function.accepts_null)
     return found if isinstance(found, Value) else Value(kind, found[0], None, *found[1:])
+
+
+def _by_constants(compute: Callable[[Sequence[Value]], Value], values: Sequence[Value]) -> Value | None:
+    """Compute the rows with each zone, pattern or key separately, if a later argument has only a few.
+
+    Most vectorised functions need those arguments to be constants.
+    """
+    n_rows = _row_count(values)
+    if n_rows < 2 * _ROWS_PER_CONSTANT or Spans in map(type, values):
+        return None
+    at = next((n for n, x in enumerate(values) if n and x.type.is_textual and not _is_uniform(x)), None)
+    if at is None:
+        return None
+    varying = values[at].broadcast(n_rows)
+    codes, n_codes = _codes(varying, varying.known())
+    if not 1 < n_codes <= n_rows // _ROWS_PER_CONSTANT:
+        return None
+    order, parts, sizes = stable_order(codes, n_codes), list[Value](), np.bincount(codes)
+    for rows in np.split(order, (sizes := sizes[sizes > 0]).cumsum()[:-1]):
+        guard.check()
+        own = [x if _row_count([x]) == 1 else x.broadcast(n_rows).take(rows) for x in values]
+        own[at] = varying.take(rows[:1])
+        parts.append(compute(own))
+    places = np.empty(n_rows, np.int64)
+    places[order] = np.arange(n_rows)
+    return concatenate(parts, sizes.tolist()).take(places)
 
 
 def completed(
@@ -180,6 +212,17 @@ def constant_of(value: Value) -> Any:
     [stored] = _arguments(value, value.known(), np.zeros(1, np.int64))
     unpack = value.type.descriptor.unpack
     return unpack(stored) if unpack and stored is not None else stored
+
+
+def with_constants(vector: Callable[..., Computed | None]) -> Callable[..., Computed | None]:
+    """Adapt a vectorised function whose arguments after the first are Python values."""
+
+    def adapted(string: Value, *others: Value) -> Computed | None:
+        if is_small(string) or None in (constants := list(map(constant_of, others))):
+            return None
+        return vector(string, *constants)
+
+    return adapted
 
 
 def map_distinct(

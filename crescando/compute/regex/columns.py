@@ -4,8 +4,9 @@ One pass of automata serves all patterns. Where they only approximate a pattern,
 they accept. Arrow's build of it takes a whole array, and so runs without the interpreter's lock.
 """
 
+import re
 from collections.abc import Sequence
-from itertools import islice
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -15,6 +16,7 @@ from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.sort_keys import Mask
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.patterns import Automata
+from crescando.compute.expressions.slices import Slices
 from crescando.compute.expressions.work import WORK
 from crescando.compute.kernels.base import U32
 
@@ -43,14 +45,31 @@ def can_replace(program: CompiledPattern, *, is_global: bool) -> bool:
 
 def replaced(
     program: CompiledPattern, strings: StringArray, replacement: str, *, is_global: bool
-) -> list[str]:
+) -> StringArray:
     """Replace all matches or the first, if `can_replace`. The replacement is in RE2's syntax."""
     import pyarrow.compute as pc
 
-    WORK.calls += len(strings)
     n_max = None if is_global or program.matches_once else 1
     found = pc.replace_substring_regex(_arrow(strings), program.source, replacement, max_replacements=n_max)
-    return list(found.to_pylist())
+    _, offsets, heap = found.buffers()
+    ends = np.frombuffer(offsets, np.int64, len(strings) + 1).copy()
+    return StringArray(np.frombuffer(heap or b"", np.uint8, ends[-1]).copy(), ends)
+
+
+def first_matches(program: CompiledPattern, strings: StringArray) -> list[Slices]:
+    """Return each string's first match and its groups, with negative lengths for those that are missing.
+
+    The pattern must be `is_unambiguous`, and have its groups in their written order.
+    """
+    import pyarrow.compute as pc
+
+    numbers = count(1)
+    named = re.sub(r"\((?!\?)", lambda _: f"(?P<g{next(numbers)}>", program.source)
+    found, starts = [], strings.starts
+    for spans in pc.extract_regex_span(_arrow(strings), f"(?P<g0>{named})").flatten():
+        offsets, lengths = (pc.list_element(spans, n).fill_null(-1).to_numpy() for n in (0, 1))
+        found.append(Slices(strings.heap, starts + offsets.clip(0), lengths))
+    return found
 
 
 def matching(program: CompiledPattern, dictionary: Dictionary, codes: NDArray[Any]) -> Mask:

@@ -148,6 +148,7 @@ class CompiledPattern:
         )
         self.is_unambiguous = self.is_plain and (is_whole or _is_unambiguous(tree))
         """Whether RE2 finds the same matches and groups with its default preferences."""
+        self.has_ordered_groups = self._numbers == list(range(1, self.n_groups + 1))
         self.bytes_max = WORK_MAX // self.size
         """The size of the longest string that may be searched."""
 

@@ -55,7 +55,7 @@ def test_newer_functions_have_the_results_of_postgresql_18(ours, referee):  # no
 def test_a_planted_bug_is_found(ours, referee, family_of, monkeypatch):  # noqa: F811
     family = family_of("equality")
     monkeypatch.setattr(family, "forms", ["reverse(<numeric>::text)"])
-    monkeypatch.setitem(FUNCTIONS, "reverse", replace(FUNCTIONS["reverse"], scalar=str))
+    monkeypatch.setitem(FUNCTIONS, "reverse", replace(FUNCTIONS["reverse"], scalar=str, vector=None))
     assert list(family.differences(ours, referee, range(10)))
 
 
