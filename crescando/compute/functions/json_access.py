@@ -8,6 +8,7 @@ from crescando.catalog.datatypes import json, uuids
 from crescando.compute.expressions.joining import strings_of
 from crescando.compute.expressions.slices import Incomplete
 from crescando.compute.expressions.values import Value
+from crescando.compute.functions import json_parts
 from crescando.compute.functions.json_normalizing import normalized
 from crescando.compute.functions.json_vectors import (
     TYPES,
@@ -149,20 +150,20 @@ def _as_strings(values: list[str]) -> list[str | None]:
     return list(map(json.unquoted, values))
 
 
-@define("json", "json_elements", "_: json bool -> _text")
+@define("json", "json_elements", "_: json bool -> _text", vector=partial(json_parts.values, "["))
 def _elements(document: str, is_text: bool) -> Sequence[str | None]:
     """The elements of an array, for `json[b]_array_elements[_text]`."""
     values = json.parts(document, "[")
     return _as_strings(values) if is_text else values
 
 
-@define("json", "json_keys", "_: json -> _text")
+@define("json", "json_keys", "_: json -> _text", vector=json_parts.keys)
 def _keys(document: str) -> Sequence[str | None]:
     """The keys of an object, for `json[b]_object_keys`."""
     return _as_strings(json.parts(document, "{"))[::2]
 
 
-@define("json", "json_values", "_: json bool -> _text")
+@define("json", "json_values", "_: json bool -> _text", vector=partial(json_parts.values, "{"))
 def _values(document: str, is_text: bool) -> Sequence[str | None]:
     """The values of an object, for `json[b]_each[_text]`."""
     values = json.parts(document, "{")[1::2]

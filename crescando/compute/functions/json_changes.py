@@ -4,6 +4,7 @@ from typing import Any
 
 from crescando.catalog.datatypes import json
 from crescando.catalog.datatypes.registry import DataError
+from crescando.compute.functions import json_splices as splices
 from crescando.compute.functions.json_access import Path, index_of
 from crescando.compute.functions.registry import define
 
@@ -40,7 +41,7 @@ def _target(tree: Any, path: Path) -> tuple[Any, Any, bool]:
     return None, None, False
 
 
-@define("json", "jsonb_concat", "||: jsonb jsonb -> jsonb", size=lambda a, b: a + b)
+@define("json", "jsonb_concat", "||: jsonb jsonb -> jsonb", size=lambda a, b: a + b, vector=splices.merged)
 def _concat(first: str, second: str) -> str:
     """Merges two objects, or concatenates other values as arrays."""
     a, b = json.tree_of(first), json.tree_of(second)
@@ -49,7 +50,12 @@ def _concat(first: str, second: str) -> str:
     return json.limited(json.written((a if type(a) is list else [a]) + (b if type(b) is list else [b])))
 
 
-@define("json", "jsonb_delete", *(f"-: jsonb {key} -> jsonb" for key in ("text", "_text", "int4")))
+@define(
+    "json",
+    "jsonb_delete",
+    *(f"-: jsonb {key} -> jsonb" for key in ("text", "_text", "int4")),
+    vector=splices.without_keys,
+)
 def _delete(document: str, key: str | Path | int) -> str:
     """Removes keys or string elements, or the element with an index."""
     tree = _container(document)
@@ -64,7 +70,7 @@ def _delete(document: str, key: str | Path | int) -> str:
     return json.written({each: tree[each] for each in kept} if type(tree) is dict else kept)
 
 
-@define("json", "jsonb_delete_path", "#-: jsonb _text -> jsonb")
+@define("json", "jsonb_delete_path", "#-: jsonb _text -> jsonb", vector=splices.without_path)
 def _delete_path(document: str, path: Path) -> str:
     """Removes the value at a path."""
     tree = _container(document)
@@ -78,7 +84,9 @@ def _total(*sizes: Any) -> Any:
     return sum(sizes[:3])
 
 
-@define("json", "jsonb_set", "jsonb_set: jsonb _text jsonb bool? -> jsonb", size=_total)
+@define(
+    "json", "jsonb_set", "jsonb_set: jsonb _text jsonb bool? -> jsonb", size=_total, vector=splices.with_value
+)
 def _set(document: str, path: Path, value: str, creates: bool = True) -> str:
     """Replaces the value at a path, or adds it unless the last argument is false."""
     tree = _container(document)
@@ -90,7 +98,13 @@ def _set(document: str, path: Path, value: str, creates: bool = True) -> str:
     return json.limited(json.written(tree))
 
 
-@define("json", "jsonb_insert", "jsonb_insert: jsonb _text jsonb bool? -> jsonb", size=_total)
+@define(
+    "json",
+    "jsonb_insert",
+    "jsonb_insert: jsonb _text jsonb bool? -> jsonb",
+    size=_total,
+    vector=splices.with_new_value,
+)
 def _insert(document: str, path: Path, value: str, is_after: bool = False) -> str:
     """Adds a key, or an element before the one at a path; after it if the last argument is true."""
     tree = _container(document)

@@ -2,13 +2,15 @@
 
 from collections.abc import Callable, Container, Iterator
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import count
 from typing import Any
 
+import numpy as np
+
 from crescando.catalog.datatypes import json
 from crescando.catalog.datatypes.registry import DataError
-from crescando.compute.functions.json_signatures import containing
+from crescando.compute.functions.json_parts import containing, has_keys
 from crescando.compute.functions.json_vectors import has_key
 from crescando.compute.functions.registry import define
 
@@ -131,14 +133,24 @@ def _exists(document: str, key: str) -> bool:
     return key in _strings(document)
 
 
-@define("json", "jsonb_exists_any", "?| jsonb_exists_any: jsonb _text -> bool")
+@define(
+    "json",
+    "jsonb_exists_any",
+    "?| jsonb_exists_any: jsonb _text -> bool",
+    vector=partial(has_keys, np.logical_or),
+)
 def _exists_any(document: str, keys: list[str | None]) -> bool:
     """Whether any of the strings is a key or element at the top level."""
     found = _strings(document)
     return any(key in found for key in keys if key is not None)
 
 
-@define("json", "jsonb_exists_all", "?& jsonb_exists_all: jsonb _text -> bool")
+@define(
+    "json",
+    "jsonb_exists_all",
+    "?& jsonb_exists_all: jsonb _text -> bool",
+    vector=partial(has_keys, np.logical_and),
+)
 def _exists_all(document: str, keys: list[str | None]) -> bool:
     """Whether all of the strings are keys or elements at the top level."""
     found = _strings(document)

@@ -55,7 +55,11 @@ class _Tokens(NamedTuple):
 
 def are_normalized(strings: Sequence[str]) -> Mask:
     """Return which documents are known to have the text form of ``jsonb``."""
-    documents = part_of(StringArray.of(strings))
+    return are_normal(part_of(StringArray.of(strings)))
+
+
+def are_normal(documents: Slices) -> Mask:
+    """Like `are_normalized`."""
     found = are_valid(documents)
     if len(valid := found.nonzero()[0]):
         found[valid] = kernels.compiled("documents").are_normal(*documents.take(valid))

@@ -14,9 +14,9 @@ from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.joining import ByteSet, escape_positions, run_sums
 from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices, numbers_in
 from crescando.compute.expressions.values import Value, interned
-from crescando.compute.functions.json_normalizing import normal_forms
+from crescando.compute.functions.json_normalizing import are_normal, normal_forms
 from crescando.compute.functions.json_outlines import are_valid, outlines_of, parsed
-from crescando.compute.functions.vectors import constant_of
+from crescando.compute.functions.vectors import cached, constant_of
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64, Mask
 from crescando.compute.kernels.documents import DECLINED, MARK_BYTES, MISSING
@@ -49,7 +49,7 @@ class _Step(NamedTuple):
     position: int | None = None
 
 
-class _Documents:
+class Documents:
     """The distinct documents of a value, of which `descend` selects a part.
 
     Attributes
@@ -58,67 +58,77 @@ class _Documents:
         The selected parts, with the special lengths of `kernels.documents`.
     openers : ndarray
         The first byte of each document.
+    outlines : Slices
+        Those of the whole documents.
     """
 
     def __init__(self, value: Value) -> None:
-        self._kernels = kernels.compiled("documents")
         self.slices, self._index = distinct_slices(value)
         self.openers = self.slices.bytes_at(0)
         codes = np.empty(len(self.openers), np.int64)
         codes[self._index] = value.data
-        self._outlines = outlines_of(Value(value.type, codes, dictionary=value.dictionary))
+        self._distinct = Value(value.type, codes, dictionary=value.dictionary)
+        self.outlines = outlines_of(self._distinct)
 
     def descend(self, steps: Sequence[_Step]) -> None:
         for depth, step in enumerate(steps):
-            key = np.frombuffer(_NO_KEY if step.key is None else step.key.encode(), np.uint8)
-            position = _NO_INDEX if step.position is None else step.position
-            outlines = parsed(self.slices) if depth else self._outlines
-            starts, lengths = self._kernels.members(*self.slices, *outlines, key, position)
-            self.slices = Slices(self.slices.heap, starts, lengths)
+            self.slices = member_of(self.slices, parsed(self.slices) if depth else self.outlines, *step)
 
     def check(self) -> I64:
         """Decline the documents that are invalid or start with a space; return the numbers of members."""
-        sizes = self._outlines.lengths
+        sizes = self.outlines.lengths
         self.decline((sizes == DECLINED) | (self.openers <= ord(" ")))
         return np.maximum(sizes // MARK_BYTES - 1, 0)
 
+    def check_normal(self) -> None:
+        """Decline the documents that are not known to have the text form of ``jsonb``."""
+        self.decline(~cached("jsonb form", _normal_flags, [self._distinct], DataType.BOOL).data)
+
     def decline(self, where: Mask) -> None:
         self.slices.lengths[where] = DECLINED
-
-    def unquote(self, *, is_jsonb: bool) -> None:
-        """Convert the parts to ``text``. The kernel leaves those that are not slices of their documents."""
-        parts = self.slices
-        self.slices = Slices(parts.heap, *self._kernels.as_strings(*parts, is_jsonb))
-        if (is_left := (self.slices.lengths == DECLINED) & (parts.lengths > 0)).any():
-            firsts = parts.bytes_at(0)
-            contents = Slices(parts.heap, parts.starts + 1, parts.lengths - 2)
-            self._rewrite(contents, is_left & (firsts == ord('"')), _unescaped)
-            self._rewrite(parts, is_left & ((firsts == ord("{")) | (firsts == ord("["))), normal_forms)
-
-    def _rewrite(
-        self, parts: Slices, where: Mask, convert: Callable[[StringArray], tuple[StringArray, Mask]]
-    ) -> None:
-        if not len(rows := where.nonzero()[0]):
-            return
-        new, is_declined = convert(_copied(parts.take(rows)))
-        kept, lengths = _copied(self.slices), self.slices.lengths
-        starts = kept.starts
-        starts[rows], lengths[rows] = (
-            new.starts + len(kept.heap),
-            np.where(is_declined, DECLINED, new.lengths),
-        )
-        self.slices = Slices(np.concatenate([kept.heap, new.heap]), starts, lengths)
 
     def result(self, value: Value) -> Incomplete:
         """Return a value per document as a value per row."""
         return Incomplete(value.take(self._index), (self.slices.lengths == DECLINED)[self._index])
 
     def strings(self) -> Incomplete:
-        dictionary, codes = interned(_copied(self.slices), DataType.STRING)
+        dictionary, codes = interned(copied(self.slices), DataType.STRING)
         return self.result(Value(DataType.STRING, codes, self.slices.lengths >= 0, None, dictionary))
 
 
-def _copied(parts: Slices) -> StringArray:
+def member_of(documents: Slices, outlines: Slices, key: str | None, position: int | None = None) -> Slices:
+    """Return the last field with a key of each object, or the element at a position of each array."""
+    name = np.frombuffer(_NO_KEY if key is None else key.encode(), np.uint8)
+    index = _NO_INDEX if position is None else position
+    return Slices(documents.heap, *kernels.compiled("documents").members(*documents, *outlines, name, index))
+
+
+def _normal_flags(values: Sequence[Value]) -> Value:
+    return Value(DataType.BOOL, are_normal(Slices(*values[0].get_dictionary().slices(values[0].data))))
+
+
+def unquoted(parts: Slices, *, is_jsonb: bool) -> Slices:
+    """Convert values to ``text``. The kernel leaves those that are not slices of their documents."""
+    found = Slices(parts.heap, *kernels.compiled("documents").as_strings(*parts, is_jsonb))
+    if not (is_left := (found.lengths == DECLINED) & (parts.lengths > 0)).any():
+        return found
+    firsts, contents = parts.bytes_at(0), Slices(parts.heap, parts.starts + 1, parts.lengths - 2)
+    found = _rewritten(found, contents, is_left & (firsts == ord('"')), _unescaped)
+    return _rewritten(found, parts, is_left & ((firsts == ord("{")) | (firsts == ord("["))), normal_forms)
+
+
+def _rewritten(
+    found: Slices, parts: Slices, where: Mask, convert: Callable[[StringArray], tuple[StringArray, Mask]]
+) -> Slices:
+    if not len(rows := where.nonzero()[0]):
+        return found
+    (new, is_declined), kept = convert(copied(parts.take(rows))), copied(found)
+    starts, lengths = kept.starts, found.lengths
+    starts[rows], lengths[rows] = new.starts + len(kept.heap), np.where(is_declined, DECLINED, new.lengths)
+    return Slices(np.concatenate([kept.heap, new.heap]), starts, lengths)
+
+
+def copied(parts: Slices) -> StringArray:
     """Return the parts, with empty strings for the special lengths."""
     is_present = parts.lengths >= 0
     offsets = offsets_of(lengths := parts.lengths * is_present)
@@ -154,15 +164,15 @@ def _steps(selector: Any) -> list[_Step]:
     return [_Step(each, index_of(each)) for each in selector]
 
 
-def _members(value: Value, selector: Value, *, as_text: bool, is_jsonb: bool) -> _Documents | None:
+def _members(value: Value, selector: Value, *, as_text: bool, is_jsonb: bool) -> Documents | None:
     if not kernels.compiled("documents") or not (steps := _steps(constant_of(selector))):
         return None
-    documents = _Documents(value)
+    documents = Documents(value)
     if selector.type.is_integer:  # A scalar of jsonb counts as an array.
         documents.decline((documents.openers != ord("[")) & (documents.openers != ord("{")))
     documents.descend(steps)
     if as_text:
-        documents.unquote(is_jsonb=is_jsonb)
+        documents.slices = unquoted(documents.slices, is_jsonb=is_jsonb)
     return documents
 
 
@@ -189,7 +199,7 @@ def has_key(value: Value, key: Value) -> Incomplete | None:
     """Return whether objects have a key."""
     if not kernels.compiled("documents") or not (steps := _steps(constant_of(key))):
         return None
-    documents = _Documents(value)
+    documents = Documents(value)
     documents.decline(documents.openers != ord("{"))
     documents.descend(steps)
     return documents.result(Value(DataType.BOOL, documents.slices.lengths >= 0))
@@ -199,7 +209,7 @@ def array_lengths(value: Value) -> Incomplete | None:
     """Return the lengths of arrays."""
     if not kernels.compiled("documents"):
         return None
-    documents = _Documents(value)
+    documents = Documents(value)
     documents.decline(documents.openers != ord("["))
     return documents.result(Value(DataType.INT64, documents.check()))
 
@@ -208,7 +218,7 @@ def type_names(value: Value) -> Incomplete | None:
     """Return the names of the documents' types."""
     if not kernels.compiled("documents"):
         return None
-    documents = _Documents(value)
+    documents = Documents(value)
     documents.check()
     dictionary, codes = interned(_TYPE_NAMES, DataType.STRING)
     return documents.result(Value(DataType.STRING, codes[documents.openers], dictionary=dictionary))
@@ -218,8 +228,8 @@ def numbers(value: Value, kind: Value) -> Incomplete | None:
     """Return the text form of documents that must be numbers."""
     if not kernels.compiled("documents") or constant_of(kind) != "number":
         return None
-    documents = _Documents(value)
+    documents = Documents(value)
     documents.check()
     documents.decline(np.isin(documents.openers, list(map(ord, TYPES))))
-    documents.unquote(is_jsonb=True)
+    documents.slices = unquoted(documents.slices, is_jsonb=True)
     return documents.strings()

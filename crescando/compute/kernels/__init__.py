@@ -4,9 +4,9 @@ A function marked ``@kernel`` in module ``x`` is the NumPy version and the speci
 version has the same name in module ``x_compiled``. Callers write ``selected(find_few)(keys, constants)``;
 a direct call always runs the NumPy version.
 
-Eight compiled modules have no such namesakes: `data_rows`, `decimals`, `documents`, `logarithms`, `lookups`,
-`rows`, `sorting` and `sums`. Callers obtain them from `compiled`, or else use general code outside this
-package.
+Some compiled modules have no such namesakes: `data_rows`, `decimals`, `documents`, `document_members`,
+`elementary`, `logarithms`, `lookups`, `rows`, `sorting` and `sums`. Callers obtain them from `compiled`, or
+else use general code.
 
 Invariants:
 

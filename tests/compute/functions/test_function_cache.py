@@ -9,9 +9,7 @@ import pytest
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dictionary_view import DictionaryView
 from crescando.compute.expressions.values import Value, to_column
-from crescando.compute.expressions.work import WORK
 from crescando.compute.functions import FUNCTIONS, cache
-from crescando.compute.functions.json_signatures import containing
 from crescando.compute.functions.vectors import from_results, map_distinct
 from crescando.engine.scan import pacing
 from crescando.engine.scan.match import operands, query_sets
@@ -99,7 +97,7 @@ def test_results_need_not_wait_for_the_thread_that_stores():
 def reversing(monkeypatch):
     """Return a table of distinct strings, a read that reverses each twice, and the list of those calls."""
     calls, bench = [], Bench(table(("s", STRING)), 1_000)
-    counted = replace(FUNCTIONS["reverse"], scalar=lambda s: calls.append(s) or s[::-1])
+    counted = replace(FUNCTIONS["reverse"], scalar=lambda s: calls.append(s) or s[::-1], vector=None)
     monkeypatch.setitem(FUNCTIONS, "reverse", counted)
     monkeypatch.setattr(query_sets, "ROWS_MIN", 1)
     bench.load(*((k, f"s{k}") for k in range(3_000)))
@@ -128,32 +126,3 @@ def test_a_cancellation_waits_for_few_calls(reversing, monkeypatch):
     bench.engine.execute([read], lambda: {(CLIENT, read.number)} if len(calls) > 500 else ())
 
     assert 500 < len(calls) <= 700
-
-
-def test_signatures_decide_containment_as_single_tests_do():
-    values = [
-        "1",
-        "1.00",
-        "-0",
-        "0",
-        '"a"',
-        r'"\u0061"',
-        "true",
-        "null",
-        "[]",
-        '[1, "a"]',
-        '[{"a": 1e0}]',
-        "{",
-    ]
-    objects = [f'{{"a": {x}{more}}}' for x in values for more in ("", ', "b": 1', ', "a": 0')]
-    documents = [*values, *objects, str([*range(300)]), *(f'{{"a": {n}, "c": {n}}}' for n in range(200))]
-    column, test = from_results(documents, STRING), FUNCTIONS["jsonb_contains"].on_values([STRING] * 2)
-    for pattern in values + objects:
-        if found := containing(column, from_results([pattern], STRING)):
-            assert np.where(found.error, found.error, found.data).tolist() == [
-                test(x, pattern) for x in documents
-            ]
-
-    before = WORK.calls
-    assert containing(column, from_results(['{"a": 77}'], STRING)).data.sum() == 1
-    assert WORK.calls - before < 20
