@@ -21,7 +21,7 @@ from crescando.compute.kernels.program_format import ROW_BITS
 ENTRIES, N_KEYED, FENCES, SHIFT, HIGH, SEGMENT, IS_EXACT, RANKS, RUN_WORDS = range(9)
 
 
-def probe(layout: Layout, description: int, n_runs: int, keys: I64, values: Sequence[I64]) -> I64:
+def places_of(layout: Layout, description: int, n_runs: int, keys: I64, values: Sequence[I64]) -> I64:
     """Return the live place of each key whose columns have some values, or -1."""
     words = view(description, len(values) + RUN_WORDS * n_runs)
     places = np.full(len(keys), -1)

@@ -14,7 +14,7 @@ from crescando.compute.kernels import program_format as ops
 from crescando.compute.kernels.base import I64, Mask
 from crescando.compute.kernels.comparing import float_keys
 from crescando.compute.kernels.program_columns import Layout, gather, view
-from crescando.compute.kernels.program_probes import probe
+from crescando.compute.kernels.program_probes import places_of
 
 Step = Callable[..., I64 | None]
 
@@ -147,7 +147,7 @@ def _guard(frame: Frame, code: Instruction, a: I64, mask: I64 | None = None) -> 
 
 
 def _probe(frame: Frame, code: Instruction, keys: I64, *values: I64) -> I64:
-    return probe(Layout(frame.slots[code.y]), frame.slots[code.x], frame.slots[code.x + 1], keys, values)
+    return places_of(Layout(frame.slots[code.y]), frame.slots[code.x], frame.slots[code.x + 1], keys, values)
 
 
 def _take(frame: Frame, code: Instruction, _: I64, positions: I64) -> I64:

@@ -270,7 +270,7 @@ def test_each_module_is_switched_in_when_it_is_ready(tmp_path):
     compiled_module(comparing)
     for path in warming.folder().glob("program*_compiled.*"):
         shutil.copy(path, tmp_path)
-    cache.mark_ready(tmp_path, 3)
+    cache.mark_ready(tmp_path, 1 + warming.compiled_modules().index("programs_compiled"))
     program = """
 import time
 from crescando.compute import kernels, warming
