@@ -1,1 +1,1 @@
-"""Times every function, operator and aggregate, and the statements that once were cliffs, against DuckDB."""
+"""Times every function, operator and aggregate, and the statements that once were cliffs, against peers."""

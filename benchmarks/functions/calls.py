@@ -23,7 +23,19 @@ class Call(NamedTuple):
         return f"SELECT {totals.get(self.kind, f'count({self.sql})')} FROM {table}"
 
 
-_ORDERED = "int2", "int4", "int8", "float4", "float8", "numeric", "date", "timestamp", "timestamptz"
+_ORDERED = (
+    "int2",
+    "int4",
+    "int8",
+    "float4",
+    "float8",
+    "numeric",
+    "date",
+    "timestamp",
+    "timestamptz",
+    "interval",
+)
+"""DuckDB does not compute an interval that is only counted."""
 
 _VARYING = {
     "int2": "small",

@@ -42,16 +42,43 @@ HITS = {
 """The table of the cliffs, which has three times as many rows."""
 
 
+EVENTS = {
+    "site": ("int", "(hash(n) % 150)::INT"),
+    "ts": ("timestamptz", "TIMESTAMPTZ '2024-01-01 00:00:00+00' + to_seconds(n * 5)"),
+    "url": (
+        "text",
+        "'https://site' || hash(n) % 150 || '.example/p/' || hash(n, 1) % 1000000 "
+        "|| CASE WHEN n % 3 = 0 THEN '' ELSE '?utm_source=s' || n % 19 || '&page=' || n % 7 END",
+    ),
+    "props": (
+        "jsonb",
+        "json_object('order', n, 'plan', 'p' || n % 5, 'paid', n % 3 = 0, 'k' || n % 11, hash(n) % 1000 / 8, "
+        "'tags', ['a', 't' || n % 7], 'screen', json_object('w', 300 + hash(n) % 1700))::VARCHAR",
+    ),
+}
+"""Three million events span six months. No two have the same properties."""
+
+SITES = {
+    "zone": ("text", "['UTC', 'Europe/Berlin', 'Asia/Tokyo', 'America/Denver', 'Asia/Kolkata'][n % 5 + 1]")
+}
+
+_TABLES = {"few": COLUMNS, "many": COLUMNS, "hits": HITS, "events": EVENTS, "sites": SITES}
+
+
+def definition(name: str) -> str:
+    """Return the statement that creates a table in crescando or PostgreSQL."""
+    columns = ", ".join(f"{column} {kind}" for column, (kind, _) in _TABLES[name].items())
+    return f"CREATE TABLE {name} (id bigint PRIMARY KEY, {columns})"
+
+
 def load(store: Any, link: duckdb.DuckDBPyConnection, name: str, n_rows: int) -> None:
-    """Create ``few``, ``many`` or ``hits`` in both systems."""
-    columns = HITS if name == "hits" else COLUMNS
+    """Create a table in crescando and DuckDB."""
     number = f"hash(id) % {FEW} * {max(n_rows // FEW, 1)}" if name == "few" else "id"
-    values = ", ".join(f"{value} AS {column}" for column, (_, value) in columns.items())
+    values = ", ".join(f"{value} AS {column}" for column, (_, value) in _TABLES[name].items())
     numbers = f"SELECT id, ({number})::BIGINT AS n FROM range({n_rows}) r (id)"
     link.execute(f"CREATE TABLE {name} AS SELECT id, {values} FROM ({numbers})")
     link.execute("CHECKPOINT")
-    definitions = ", ".join(f"{column} {kind}" for column, (kind, _) in columns.items())
-    store.sql(f"CREATE TABLE {name} (id bigint PRIMARY KEY, {definitions})")
+    store.sql(definition(name))
     with link.table(name).to_arrow_reader(1 << 18) as batches:
         for batch in batches:
             store.table(name).insert(batch).result()

@@ -158,12 +158,7 @@ class Accumulator:
         `value` is the aggregate's argument, which must have no errors, or None for count(*).
         """
         if value is not None and value.valid is not None:
-            kept, groups = value.valid, groups[value.valid]
-            if isinstance(value, Unpacked):
-                value = value.take(kept)
-                value.valid = None
-            else:
-                value = Value(value.type, value.data[kept], dictionary=value.dictionary)
+            groups, value = groups[value.valid], value.masked(None, None).take(value.valid)
         if len(groups) == 0:
             return
         if self.keeps_values:
@@ -387,8 +382,9 @@ class Accumulator:
         if is_holistic(self._function):
             self._append(groups + first, _NO_LIMBS, _NO_DIGITS, value)
             return
-        if isinstance(value, Unpacked) and self._function != "count_distinct":  # Pack only the candidates.
-            keys = ~value.rough_keys() if self._function == "max" else value.rough_keys()
+        # Only the candidates for an extreme are packed.
+        if self._function != "count_distinct" and (keys := value.rough_keys()) is not None:
+            keys = ~keys if self._function == "max" else keys
             np.minimum.at(least := np.full(n_groups, _INT64_MAX), groups, keys)
             rows = (keys == least[groups]).nonzero()[0]
             groups, value = groups[rows], value.take(rows)

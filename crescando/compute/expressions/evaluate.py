@@ -55,25 +55,25 @@ from crescando.compute.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
 if TYPE_CHECKING:
-    from crescando.compute.expressions import predicates, printed, time_strings
+    from crescando.compute.expressions import joining, predicates, time_strings
     from crescando.compute.expressions.in_list import is_member
     from crescando.compute.expressions.slices import read_numbers
     from crescando.compute.expressions.strings import format_value, parse_string
-    from crescando.compute.functions import json_casts
     from crescando.compute.functions.selective import on_rows
     from crescando.compute.functions.vectors import cached, completed, map_distinct, on_columns
 else:
-    lazy_import(globals(), "crescando.compute.expressions", "predicates", "printed", "time_strings")
+    lazy_import(globals(), "crescando.compute.expressions", "joining", "predicates", "time_strings")
     lazy_import(globals(), "crescando.compute.expressions.in_list", "is_member")
     lazy_import(globals(), "crescando.compute.expressions.slices", "read_numbers")
     lazy_import(globals(), "crescando.compute.expressions.strings", "format_value", "parse_string")
-    lazy_import(globals(), "crescando.compute.functions", "json_casts")
     lazy_import(globals(), "crescando.compute.functions.selective", "on_rows")
     lazy_import(
         globals(), "crescando.compute.functions.vectors", "cached", "completed", "map_distinct", "on_columns"
     )
 
 BOOL = DataType.BOOL
+
+_NO_DATA = np.zeros(0)
 
 _PRINTED_ROWS_MIN = 256
 """Fewer numbers are cast to strings one by one."""
@@ -110,18 +110,11 @@ def _applied(term: Apply, frame: RowFrame) -> Value:
     handler = _SPECIAL.get(term.op)
     if handler is not None:
         return handler(term, frame)
-    if term.op in json_casts.CASTS and frame.n_rows > 1 and (cast := json_casts.member_cast_of(term)):
-        values = [evaluate(each, frame) for each in cast.arguments()]
-        return _mapped(values, cast.computed(values, _strict))
     if term.type is DataType.FLOAT64 and frame.n_rows >= ROWS_MIN:
         planned = frame.evaluator.plan(term)
         if planned is not None:
             return _fused(planned[0], planned[1], frame)
     return _STRICT.get(term.op, _function)(term, [evaluate(argument, frame) for argument in term.args])
-
-
-def _strict(term: Apply, values: list[Value]) -> Value:
-    return _STRICT.get(term.op, _function)(term, values)
 
 
 def _fused(program: str, operands: tuple[Term, ...], frame: RowFrame) -> Value:
@@ -207,8 +200,7 @@ def _lookup(term: Apply, frame: RowFrame) -> Value:
 
 def _is_null(term: Apply, values: list[Value]) -> Value:
     value = values[0]
-    n_rows = value.n_rows if isinstance(value, Unpacked) else len(value.data)
-    data = np.zeros(n_rows, np.bool_) if value.valid is None else ~value.valid
+    data = np.zeros(value.size, np.bool_) if value.valid is None else ~value.valid
     return Value(BOOL, data, None, value.error)
 
 
@@ -301,10 +293,8 @@ def _negate(term: Apply, values: list[Value]) -> Value:
 
 
 def _wide(term: Apply, values: list[Value]) -> Value | None:
-    if (found := wide.applied(term.op, term.type, values)) is not None:
-        masks = _result(term.type, values, np.zeros(0), found.error)
-        found.valid, found.error = both_valid(masks.valid, found.valid), masks.error
-    return found
+    found = wide.applied(term.op, term.type, values)
+    return None if found is None else _mapped(values, found)
 
 
 def _rounding(term: Apply, frame: RowFrame) -> Value:
@@ -316,7 +306,7 @@ def _rounding(term: Apply, frame: RowFrame) -> Value:
     found = wide.rounded_quotient(term.op, [*operands, *places])
     if found is None:
         return _function(term, [_binary(number, operands), *places])
-    quotient = _result(number.type, operands, np.zeros(0), found.error)
+    quotient = _result(number.type, operands, _NO_DATA, found.error)
     found.valid, found.error = _merge_masks([quotient, *places])
     return found
 
@@ -332,8 +322,6 @@ def _function(term: Apply, values: list[Value]) -> Value:
     is_wide = term.op in wide.OPERATORS and (term.op != "canonical" or isinstance(values[0], Unpacked))
     if is_wide and (computed := _wide(term, values)):
         return computed
-    if term.op in printed.OPERATORS and (computed := printed.applied(term.op, values)):
-        return _mapped(values, computed)
     if (
         term.op == "canonical"
         and isinstance(values[0], Spans)
@@ -343,19 +331,14 @@ def _function(term: Apply, values: list[Value]) -> Value:
     function = FUNCTIONS[term.op]
     found = on_columns(function, values, term.type)
     if function.accepts_null:
-        values = [Value(each.type, each.data, None, each.error) for each in values]
+        values = [each.masked(None, each.error) for each in values]
     return _mapped(values, found)
 
 
 def _mapped(values: list[Value], found: Value) -> Value:
     """Like `_result`, for an operator that can yield NULL itself."""
-    if isinstance(found, Spans | printed.Printed) and not any(found is each for each in values):
-        valid, found.error = _merge_masks(values)  # Reading its data would build a dictionary.
-        found.valid = both_valid(valid, found.valid)
-        return found
-    result = _result(found.type, values, found.data, found.error, found.dictionary)
-    result.valid = both_valid(result.valid, found.valid)
-    return result
+    masks = _result(found.type, values, _NO_DATA, found.error)
+    return found.masked(both_valid(masks.valid, found.valid), masks.error)
 
 
 def _wide_strings(values: Sequence[Value]) -> Value:
@@ -377,10 +360,13 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     if target is DataType.STRING and value.type.is_wide_decimal:
         return _mapped(values, cached(term.op, _wide_strings, values, target))
     if target is DataType.STRING and value.type.is_exact and len(value.data) >= _PRINTED_ROWS_MIN:
+        rows, index = factorise([value.data.astype(np.int64, copy=False)])
+        numbers = Value(value.type, value.data[rows])
         if value.type.is_integer:
-            return printed.of_integers(value)
-        rows, index = factorise([value.data.astype(np.int64)])
-        return _mapped(values, _wide_strings([Value(value.type, value.data[rows])]).take(index))
+            strings = joining.value_of(joining.joined([joining.integers(numbers.data)], len(rows)), target)
+        else:
+            strings = _wide_strings([numbers])
+        return _mapped(values, strings.take(index))
     if (
         target is DataType.STRING
         and value.type in time_strings.PRINTED

@@ -9,7 +9,13 @@ from numpy.typing import NDArray
 from crescando.catalog.datatypes.temporal.units import DAY, MONTH_DAYS
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.columns.string_heap import StringArray, offsets_of
-from crescando.compute.expressions.values import Value, broadcast_array, distinct_codes, new_dictionary
+from crescando.compute.expressions.values import (
+    Errors,
+    Value,
+    broadcast_array,
+    distinct_codes,
+    new_dictionary,
+)
 from crescando.schema import DataType
 
 INTERVAL = DataType("interval")
@@ -26,9 +32,10 @@ class Spans(Value):
 
     __slots__ = ("days", "length", "months")
 
-    def __init__(self, months: I64, days: I64, micros: I64) -> None:
-        self.type, self.valid, self.error = INTERVAL, None, None
-        length = (months * MONTH_DAYS + days) * DAY + micros
+    def __init__(
+        self, months: I64, days: I64, length: I64, valid: Mask | None = None, error: Errors | None = None
+    ) -> None:
+        self.type, self.valid, self.error = INTERVAL, valid, error
         self.months, self.days = broadcast_array(months, length.shape), broadcast_array(days, length.shape)
         self.length = length
 
@@ -49,12 +56,19 @@ class Spans(Value):
         micros: I64 = self.length - (self.months * MONTH_DAYS + self.days) * DAY
         return micros
 
+    @property
+    def size(self) -> int:
+        return len(self.length)
+
+    def rough_keys(self) -> I64:
+        return self.length
+
+    def masked(self, valid: Mask | None, error: Errors | None) -> Spans:
+        return Spans(self.months, self.days, self.length, valid, error)
+
     def _mapped(self, change: Callable[[NDArray[Any]], NDArray[Any]]) -> Spans:
-        found = Spans(change(self.months), change(self.days), change(self.micros))
-        found.valid, found.error = (
-            None if each is None else change(each) for each in (self.valid, self.error)
-        )
-        return found
+        masks = (None if each is None else change(each) for each in (self.valid, self.error))
+        return Spans(change(self.months), change(self.days), change(self.length), *masks)
 
     def take(self, rows: NDArray[Any]) -> Spans:
         return self._mapped(lambda each: each[rows])
@@ -101,19 +115,25 @@ def length_keys(value: Value) -> list[I64]:
 
 def are_moderate(*parts: Any) -> bool:
     pairs = zip(parts, (MONTH_DAYS * DAY, DAY, 1), strict=True)
-    return all((np.abs(each.astype(np.float64)) < _LENGTH_MAX // size).all() for each, size in pairs)
+    return all(
+        -(limit := _LENGTH_MAX // size) < each.min(initial=0) and each.max(initial=0) < limit
+        for each, size in pairs
+    )
 
 
 def intervals(*parts: Any) -> Spans | None:
     """Combine months, days and microseconds, unless the lengths need more than 64 bits."""
-    return Spans(*(each.astype(np.int64, copy=False) for each in parts)) if are_moderate(*parts) else None
+    if not are_moderate(*parts):
+        return None
+    months, days, micros = (each.astype(np.int64, copy=False) for each in parts)
+    return Spans(months, days, (months * MONTH_DAYS + days) * DAY + micros)
 
 
 def elapsed(micros: Value) -> Value | None:
     """Split microseconds into days and a remainder."""
     wide = micros.data.astype(np.int64, copy=False)
     days = (wide + (wide >> 63 & DAY - 1)) // DAY  # Rounded towards zero.
-    return intervals(np.zeros(1), days, wide - days * DAY)
+    return Spans(np.zeros(1, np.int64), days, wide) if are_moderate(np.zeros(1), days, np.zeros(1)) else None
 
 
 def canonical_intervals(value: Value) -> Value | None:

@@ -13,7 +13,8 @@ from numpy.typing import NDArray
 from crescando.compute import kernels
 from crescando.compute.columns.string_heap import NO_STRINGS, StringArray, offsets_of, shrink_offsets
 from crescando.compute.expressions.slices import Slices
-from crescando.compute.expressions.values import Value, distinct_codes, interned
+from crescando.compute.expressions.unhashed import StringList, Unhashed, unlisted
+from crescando.compute.expressions.values import Value, concatenate, distinct_codes, interned
 from crescando.compute.expressions.work import KERNEL_BYTES_PER_CALL, WORK
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64, U8, Mask
@@ -68,7 +69,8 @@ def part_of(strings: StringArray) -> Slices:
 
 
 def strings_of(value: Value) -> tuple[StringArray, I64]:
-    """Return a copy of the distinct strings of a value, and each row's index among them."""
+    """Return a copy of the strings that a value uses, and each row's index among them."""
+    value = value.listed()
     dictionary = value.get_dictionary()
     used, index = distinct_codes(value.data, len(dictionary))
     return dictionary.take(used), index
@@ -91,9 +93,9 @@ def joined(parts: Sequence[Slices], n_rows: int) -> StringArray:
         sizes += part.lengths
         heap_size += part.heap.size
     offsets = offsets_of(sizes)
-    claim(max(offsets.item(-1), heap_size))
+    claim(max(offsets.item(-1), heap_size if parts[1:] else 0))
     WORK.calls += offsets.item(-1) // KERNEL_BYTES_PER_CALL
-    heap = np.concatenate([part.heap for part in parts])
+    heap = np.concatenate([part.heap for part in parts]) if parts[1:] else np.ascontiguousarray(parts[0].heap)
     return StringArray(kernels.selected(gather_slices)(heap, starts.ravel(), lengths.ravel()), offsets)
 
 
@@ -107,9 +109,26 @@ def runs_of(strings: StringArray, counts: I64) -> StringArray:
 def value_of(strings: StringArray, kind: DataType) -> Value:
     """Return strings as a value of a type that is stored as strings or bytes."""
     typed = StringArray(strings.heap, strings.offsets, kind.descriptor.stored is bytes)
+    if len(typed) > 1 and not strings.is_distinct:
+        return Unhashed(Value(kind, np.arange(len(typed)), dictionary=StringList(typed)))
+    typed.is_distinct = True
     dictionary, codes = interned(typed, kind)
     dictionary.lineage.is_transient = True
     return Value(kind, codes, None, None, dictionary)
+
+
+def chained(values: Sequence[Value], lengths: Sequence[int]) -> Value:
+    """Like `concatenate`, but without hashing the strings of different dictionaries."""
+    kind, parts = values[0].type, [x.listed().broadcast(n) for x, n in zip(values, lengths, strict=True)]
+    if not kind.is_textual or all(each.dictionary is parts[0].dictionary for each in parts):
+        return unlisted(concatenate(parts, lengths))
+    lists, indexes = list[StringArray](), list[Value]()
+    for each in parts:
+        strings, index = strings_of(each)
+        indexes.append(Value(DataType.INT64, index + sum(map(len, lists)), each.valid, each.error))
+        lists.append(strings)
+    rows = concatenate(indexes, lengths)
+    return value_of(StringArray.join(lists), kind).take(rows.data).masked(rows.valid, rows.error)
 
 
 class ByteSet:
@@ -117,17 +136,37 @@ class ByteSet:
 
     def __init__(self, members: bytes) -> None:
         self._flags = bytes(code in members for code in range(256))
+        is_range = members and len(set(members)) == max(members) - min(members) + 1
+        self._range = (min(members), max(members)) if is_range else None
+
+    def flags(self, heap: U8) -> Mask:
+        """Return which bytes are members."""
+        if self._range is None:
+            return np.frombuffer(heap.tobytes().translate(self._flags), np.bool_)
+        first, last = self._range
+        found: Mask = heap == first if first == last else heap - np.uint8(first) <= last - first
+        return found
 
     def positions(self, heap: U8) -> I64:
         """Return the offsets of the members."""
-        is_member = np.frombuffer(heap.tobytes().translate(self._flags), np.bool_)
+        is_member = self.flags(heap)
         claim(8 * int(np.count_nonzero(is_member)))
         return is_member.nonzero()[0]
+
+    def occurs_in(self, strings: StringArray) -> Mask:
+        """Return which strings have a member."""
+        found, is_filled = np.zeros(len(strings), np.bool_), strings.lengths > 0
+        if (is_member := self.flags(strings.heap[: strings.offsets[-1]])).any() and is_filled.any():
+            found[is_filled] = np.logical_or.reduceat(is_member, strings.starts[is_filled])
+        return found
 
     def counts(self, strings: StringArray) -> I64:
         """Return the number of members in each string."""
         before = self.positions(strings.heap).searchsorted(strings.offsets)
         return before[1:] - before[:-1]
+
+
+NOT_ASCII = ByteSet(bytes(range(0x80, 0x100)))
 
 
 def escape_positions(escape: ByteSet, heap: U8) -> I64:

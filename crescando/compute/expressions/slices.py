@@ -47,7 +47,8 @@ class Incomplete(NamedTuple):
 
 
 def distinct_slices(value: Value) -> tuple[Slices, I64]:
-    """Return the distinct strings of a value, and each row's index among them."""
+    """Return the strings that a value uses, and each row's index among them."""
+    value = value.listed()
     dictionary = value.get_dictionary()
     used, index = distinct_codes(value.data, len(dictionary))
     slices = Slices(*dictionary.slices(used))

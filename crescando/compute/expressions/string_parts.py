@@ -13,7 +13,7 @@ import numpy as np
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions import joining
 from crescando.compute.expressions.arithmetic import magnitude
-from crescando.compute.expressions.slices import Slices
+from crescando.compute.expressions.slices import Slices, distinct_slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64, Mask
@@ -25,6 +25,9 @@ _POSITION_MAX = 1 << 61
 
 _SOUGHT_BYTES_MAX = 64
 """A search makes one pass over its candidates for each byte."""
+
+_TRIMMED_BYTES_MAX = 256
+"""Trimming makes one pass for each byte that it removes from a string."""
 
 _ROWS_PER_RESULT = 16
 """If results repeat more often, Python computes the distinct ones faster than NumPy all rows."""
@@ -116,12 +119,20 @@ def trimmed(value: Value, removed: str | bytes, *, at_start: bool, at_end: bool)
     """Remove some characters from the ends of each string."""
     if isinstance(removed, str) and not removed.isascii():
         return None
-    strings, is_kept = _Strings(value), np.ones(256, np.bool_)
-    is_kept[list(removed.encode() if isinstance(removed, str) else removed)] = False
-    kept = np.concatenate([[-1], _offsets(is_kept[strings.heap]), [strings.heap.size]])
-    starts = kept[kept.searchsorted(strings.starts)] if at_start else strings.starts
-    stops = kept[kept.searchsorted(strings.stops) - 1] + 1 if at_end else strings.stops
-    return strings.value(_joined(strings.between(starts, stops)))
+    (heap, starts, lengths), index = distinct_slices(value)
+    is_removed = np.zeros(256, np.bool_)
+    is_removed[list(removed.encode() if isinstance(removed, str) else removed)] = True
+    for is_start in [True] * at_start + [False] * at_end:
+        rows = lengths.nonzero()[0]
+        for _ in range(_TRIMMED_BYTES_MAX):
+            rows = rows[is_removed[heap[starts[rows] + (0 if is_start else lengths[rows] - 1)]]]
+            starts[rows] += is_start
+            lengths[rows] -= 1
+            if not len(rows := rows[lengths[rows] > 0]):
+                break
+        else:
+            return None
+    return joining.value_of(_joined(Slices(heap, starts, lengths)), value.type).take(index)
 
 
 def positions(value: Value, sought: str) -> Value | None:
@@ -169,10 +180,10 @@ def replaced(value: Value, old: str, new: str) -> Value | None:
     )
 
 
-def separated(separator: str, values: Sequence[Value]) -> Value | None:
+def separated(separator: Value, values: Sequence[Value]) -> Value | None:
     """Compute ``concat_ws`` of values that have one length."""
-    n_rows, between = len(values[0].data), joining.constant(separator.encode())
-    if _ROWS_PER_RESULT * prod(len(each.get_dictionary()) for each in values) < n_rows:
+    n_rows, between = values[0].size, joining.rows_of(separator)
+    if _ROWS_PER_RESULT * prod(len(each.get_dictionary()) for each in (separator, *values)) < n_rows:
         return None
     parts, has_earlier = list[Slices](), np.zeros(n_rows, np.bool_)
     for each in values:
@@ -180,4 +191,4 @@ def separated(separator: str, values: Sequence[Value]) -> Value | None:
         has_earlier |= each.known()
     if sum(int(each.lengths.max()) for each in parts) > STRING_LENGTH_MAX:
         return None
-    return joining.value_of(joining.joined(parts[1:], n_rows), DataType.STRING)
+    return joining.value_of(joining.joined(parts[1:], n_rows), DataType.STRING).masked(separator.valid, None)

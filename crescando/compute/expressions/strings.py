@@ -1,12 +1,11 @@
 """Vectorised LIKE, case conversion, length, concatenation and casts for encoded strings.
 
-Functions take a dictionary and codes, and work per distinct string where that is cheaper than per row. String
-results get a new dictionary. Positions and lengths count code points. LIKE has no default escape character,
-and casts from strings are strict. `compute.functions.strings` defines the functions that use them.
+Functions work per distinct string where that is cheaper than per row. Lengths count code points. LIKE has no
+default escape character, and casts from strings are strict. `compute.functions.strings` defines the functions
+that use them.
 """
 
 import re
-from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -17,11 +16,12 @@ from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.columns.string_heap import StringArray
-from crescando.compute.expressions import case
+from crescando.compute.expressions import joining
 from crescando.compute.expressions.decimals import format_decimal, parse_decimal
 from crescando.compute.expressions.patterns import STRING_BYTES_MAX, LikeAutomata
 from crescando.compute.expressions.patterns import like_matcher as like_matcher
-from crescando.compute.expressions.values import Errors, distinct_codes, errors_where
+from crescando.compute.expressions.slices import Incomplete
+from crescando.compute.expressions.values import Value, distinct_codes
 from crescando.compute.kernels.strings import equal_slices
 from crescando.compute.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.errors import PostgresError
@@ -46,27 +46,13 @@ def decode_used(dictionary: Dictionary, codes: Array) -> tuple[list[Any], I64]:
     return dictionary.decode(used), index
 
 
-def map_strings(
-    dictionary: Dictionary, codes: Array, function: Callable[[str], str]
-) -> tuple[Dictionary, I64]:
-    """Apply a function once per distinct string; return a new dictionary and each row's code."""
-    strings, index = decode_used(dictionary, codes)
-    target = Dictionary()
-    return target, target.intern(map(function, strings))[index]
-
-
-def change_case(
-    dictionary: Dictionary, codes: Array, *, upper: bool, otherwise: Callable[[str], str] | None = None
-) -> tuple[Dictionary, I64]:
-    """Convert strings to upper or lower case: ASCII ones undecoded, and others by Unicode or `otherwise`."""
-    used, index = _used_codes(dictionary, codes)
-    strings = dictionary.take(used)
-    if strings.heap.max(initial=0) >= 0x80:
-        return map_strings(dictionary, codes, otherwise or (case.upper if upper else case.lower))
+def change_case(value: Value, *, upper: bool) -> Incomplete:
+    """Convert ASCII strings to upper or lower case, and decline the others."""
+    strings, index = joining.strings_of(value)
     is_changed = strings.heap - np.uint8(ord("a" if upper else "A")) < 26
-    target = Dictionary()
     heap = strings.heap ^ is_changed.view(np.uint8) * np.uint8(0x20)
-    return target, target.intern_array(StringArray(heap, strings.offsets))[index]
+    found = joining.value_of(StringArray(heap, strings.offsets), value.type)
+    return Incomplete(found.take(index), joining.NOT_ASCII.occurs_in(strings)[index])
 
 
 def _used_codes(dictionary: Dictionary, codes: Array) -> tuple[Array, Array]:
@@ -86,22 +72,14 @@ def lengths(dictionary: Dictionary, codes: Array) -> I64:
     return dictionary.take(used).char_lengths()[index]
 
 
-def concatenate_strings(
-    left: Dictionary, left_codes: Array, right: Dictionary, right_codes: Array
-) -> tuple[Dictionary, I64, Errors | None]:
-    """Concatenate strings, once per distinct pair. A result above `STRING_LENGTH_MAX` is an OVERFLOW."""
-    a, b = np.broadcast_arrays(left_codes.astype(np.int64), right_codes.astype(np.int64))
-    pairs, index = distinct_codes(a * len(right) + b, len(left) * len(right))
-    heads, tails = left.take(pairs // len(right)), right.take(pairs % len(right))
-    long = heads.lengths + tails.lengths > STRING_LENGTH_MAX
-    for pair in long.nonzero()[0].tolist():  # The limit counts code points.
-        long[pair] = len(heads[pair]) + len(tails[pair]) > STRING_LENGTH_MAX
-    alternating = np.arange(2 * len(pairs)).reshape(2, -1).T.ravel()
-    halves = StringArray.join([heads, tails]).take(alternating, np.repeat(~long, 2))
-    target = Dictionary(binary=left.binary)
-    target.reserve(len(pairs))
-    codes = target.intern_array(StringArray(halves.heap, halves.offsets[::2], left.binary))[index]
-    return target, codes, errors_where(long[index], Cause.OVERFLOW)
+def concatenate_strings(left: Value, right: Value) -> Incomplete:
+    """Concatenate strings, once per distinct pair. Decline those that may exceed `STRING_LENGTH_MAX`."""
+    (heads, a), (tails, b) = joining.strings_of(left), joining.strings_of(right)
+    pairs, index = distinct_codes(a * len(tails) + b, len(heads) * len(tails))
+    parts = joining.part_of(heads).take(pairs // len(tails)), joining.part_of(tails).take(pairs % len(tails))
+    is_long = parts[0].lengths + parts[1].lengths > STRING_LENGTH_MAX
+    found = joining.joined([each.only(~is_long) for each in parts], len(pairs))
+    return Incomplete(joining.value_of(found, left.type).take(index), is_long[index])
 
 
 def like(
@@ -191,11 +169,13 @@ def like_bounds(dictionary: Dictionary, patterns: Dictionary) -> tuple[I64, I64]
 
 def match_affixes(dictionary: Dictionary, codes: Array, prefix: str, suffix: str | None) -> NDArray[np.bool_]:
     """Return whether each string matches ``prefix%suffix`` or, if `suffix` is None, equals `prefix`."""
-    if suffix is None:
+    if suffix is None and not dictionary.lineage.is_transient:
         equal: NDArray[np.bool_] = codes == dictionary.find(prefix)
         return equal
     used, index = distinct_codes(codes, len(dictionary))
-    matching = _match_affix_lists(dictionary, used, [prefix], [suffix], np.zeros(len(used), np.int64))
+    matching = _match_affix_lists(dictionary, used, [prefix], [suffix or ""], np.zeros(len(used), np.int64))
+    if suffix is None:
+        matching &= dictionary.slices(used)[2] == len(prefix.encode(errors="surrogatepass"))
     by_row: NDArray[np.bool_] = matching[index]
     return by_row
 

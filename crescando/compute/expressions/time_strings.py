@@ -1,6 +1,7 @@
 """Prints many times and intervals at once: as casts do, or in patterns whose fields have a fixed width."""
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -8,6 +9,7 @@ import numpy as np
 from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.catalog.datatypes.temporal.units import DAY, HOUR, MINUTE, SECOND
 from crescando.common.lazy import lazy_import
+from crescando.compute.columns import limbs
 from crescando.compute.columns.sort_keys import I64
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.distinct import factorise
@@ -78,7 +80,7 @@ def of_instants(local: I64, offsets: I64) -> Value:
 def _with_fraction(stored: I64, pattern: str) -> Slices:
     """Print by a pattern that ends with the fraction of a second, and omit its trailing zeros."""
     characters = _characters(stored, parts_of(pattern))
-    n_zeros = sum((stored % 10**n == 0 for n in range(1, 7)), np.zeros(1, np.int64))
+    n_zeros = limbs.trailing_zeros([_remainders(stored, SECOND)], 6)
     width = characters.shape[1]
     return Slices(characters.reshape(-1), np.arange(len(stored)) * width, width - n_zeros - (n_zeros == 6))
 
@@ -116,28 +118,34 @@ def _value(heap: U8, lengths: I64) -> Value:
 
 def _characters(local: I64, parts: Sequence[Part]) -> U8:
     """Return the bytes of each timestamp as a row."""
-    fields, columns = _fields(local), list[U8]()
-    for part in parts:
+    fields = _fields(local)
+    literals = [b"0" * _WIDTHS[each.key] if each.key else each.written.encode() for each in parts]
+    characters = np.tile(np.frombuffer(b"".join(literals), np.uint8), (len(local), 1))
+    for part, end in zip(parts, accumulate(map(len, literals)), strict=True):
         if part.key:
-            numbers = fields[part.key].astype(np.int32)
-            digits = (numbers // 10**n % 10 for n in reversed(range(_WIDTHS[part.key])))
-            columns += [(each + ord("0")).astype(np.uint8) for each in digits]
-        else:
-            columns += [np.full(len(local), each, np.uint8) for each in part.written.encode()]
-    return np.stack(columns, axis=1)
+            numbers = fields[part.key].astype(np.uint32)
+            for place in range(end - 1, end - 1 - _WIDTHS[part.key], -1):
+                rest = numbers // 10
+                characters[:, place] = numbers - 10 * rest + ord("0")
+                numbers = rest
+    return characters
+
+
+def _remainders(numbers: I64, divisor: int) -> I64:
+    """Like ``%``, for which NumPy has no fast loop."""
+    return numbers - numbers // divisor * divisor
 
 
 def _fields(local: I64) -> dict[str, I64]:
-    days, micros = np.divmod(local, DAY)
+    days, micros = local // DAY, _remainders(local, DAY)
     months = days.astype("datetime64[D]").astype("datetime64[M]")
-    years, month = np.divmod(months.astype(np.int64), 12)
     return {
-        "YYYY": years + 1970,
-        "MM": month + 1,
-        "DD": days - months.astype("datetime64[D]").astype(np.int64) + 1,
+        "YYYY": months.view(np.int64) // 12 + 1970,
+        "MM": _remainders(months.view(np.int64), 12) + 1,
+        "DD": days - months.astype("datetime64[D]").view(np.int64) + 1,
         "HH24": micros // HOUR,
-        "MI": micros // MINUTE % 60,
-        "SS": micros // SECOND % 60,
-        "MS": micros % SECOND // 1000,
-        "US": micros % SECOND,
+        "MI": _remainders(micros // MINUTE, 60),
+        "SS": _remainders(micros // SECOND, 60),
+        "MS": _remainders(micros // 1000, 1000),
+        "US": _remainders(micros, SECOND),
     }

@@ -94,6 +94,13 @@ class Unpacked(Value):
         return getattr(self, name)
 
     @property
+    def size(self) -> int:
+        return int(self.n_rows)
+
+    def masked(self, valid: Mask | None, error: Errors | None) -> Unpacked:
+        return Unpacked(self.type, self.units, self.scale, self.scales, valid, error)
+
+    @property
     def row_scales(self) -> NDArray[Any]:
         """`scales`, or `scale` as a constant."""
         return np.full(1, self.scale, np.int16) if self.scales is None else self.scales
@@ -113,7 +120,6 @@ class Unpacked(Value):
         return Column(self.type, np.arange(self.n_rows, dtype=np.int32), self.valid, _packed(self))
 
     def rough_keys(self) -> I64:
-        """Return integers that may tie but never misorder the numbers."""
         return self.units[0] if len(self.units) == 1 else self.units[-1] * BASE + self.units[-2]
 
     def _mapped(self, change: Callable[[NDArray[Any]], NDArray[Any]]) -> Unpacked:

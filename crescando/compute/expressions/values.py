@@ -26,7 +26,6 @@ from crescando.schema import DataType
 
 Errors = NDArray[np.unsignedinteger[Any]]
 """A code of `Cause` per row. The codes have 8 bits, unless a function plug-in has failed."""
-"""A `Cause` per row, 0 for none."""
 
 
 @dataclass(slots=True)
@@ -42,6 +41,19 @@ class Value:
     valid: Mask | None = None
     error: Errors | None = None
     dictionary: Dictionary | None = None
+
+    @property
+    def size(self) -> int:
+        """The length of `data`. A subclass that computes `data` on first use does not do so for this."""
+        return len(self.data)
+
+    def listed(self) -> Value:
+        """Return the same rows for a reader that never compares codes; see `unhashed`."""
+        return self
+
+    def masked(self, valid: Mask | None, error: Errors | None) -> Value:
+        """Return the same data with other NULLs and errors."""
+        return Value(self.type, self.data, valid, error, self.dictionary)
 
     def take(self, rows: NDArray[Any]) -> Value:
         """Return a copy of the given rows."""
@@ -94,6 +106,10 @@ class Value:
     def local_keys(self) -> NDArray[Any]:
         """Like `keys`, for comparisons only between its own rows, which can be much cheaper."""
         return self.get_dictionary().ranks_among(self.data) if self.type.is_textual else self.keys()
+
+    def rough_keys(self) -> I64 | None:
+        """Return integers that may tie but never misorder the rows, if those are cheaper than `data`."""
+        return None
 
     def known(self) -> Mask:
         """Return a mask of the rows that are neither NULL nor ERROR."""
@@ -260,6 +276,7 @@ def concatenate(values: Sequence[Value], lengths: Sequence[int]) -> Value:
 
 def recode(value: Value, dictionary: Dictionary) -> Value:
     """Re-encode a string value in another dictionary, adding the strings that it uses."""
+    value = value.listed()
     source = value.get_dictionary()
     if source is dictionary:
         return value

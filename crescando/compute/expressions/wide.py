@@ -14,12 +14,14 @@ from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.compute import kernels
 from crescando.compute.columns import limbs
 from crescando.compute.columns.limbs import Limbs
-from crescando.compute.columns.scaled import I64, POWERS, Mask, product_error, to_floats
+from crescando.compute.columns.scaled import I64, POWERS, UNITS_MAX, Mask, product_error, to_floats
 from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions import wide_logarithms
+from crescando.compute.expressions.arithmetic import magnitude
 from crescando.compute.expressions.casts import convert
+from crescando.compute.expressions.joining import value_of
 from crescando.compute.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
-from crescando.compute.expressions.values import Value, errors_where, interned, merge_errors
+from crescando.compute.expressions.values import Value, errors_where, merge_errors
 from crescando.compute.expressions.wide_scalars import KEY_MAX, KEY_SCALE, QUOTIENT_DIGITS
 from crescando.compute.statement.functions import Cause
 from crescando.schema import DIGITS_MAX, DataType
@@ -103,8 +105,7 @@ def _printed(kind: DataType, x: Unpacked) -> Value | None:
         return None
     else:
         strings = _integer_strings(x)
-    dictionary, codes = interned(strings, kind)
-    return Value(kind, codes, dictionary=dictionary)
+    return value_of(strings, kind)
 
 
 def _cast(kind: DataType, x: Unpacked) -> Value | None:
@@ -155,6 +156,21 @@ def _remainder(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
     found = _at_common_scale(kind, [np.fmod(a[0], np.where(b[0], np.abs(b[0]), 1))], x, y)
     found.error = errors_where(b[0] == 0, Cause.DIVISION_BY_ZERO)
     return found
+
+
+def _on_units(function: np.ufunc, kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+    a, b = _aligned(x, y)
+    if len(a) > 1 or len(b) > 1 or (function is np.lcm and magnitude(a[0]) * magnitude(b[0]) > UNITS_MAX):
+        return None
+    return _at_common_scale(kind, [function(a[0], b[0])], x, y)
+
+
+def _whole_quotient(kind: DataType, x: Unpacked, y: Unpacked) -> Value | None:
+    a, b = _aligned(x, y)
+    if len(a) > 1 or len(b) > 1:
+        return None
+    units = np.abs(a[0]) // np.where(b[0], np.abs(b[0]), 1) * np.sign(a[0]) * np.sign(b[0])
+    return Unpacked(kind, [units], 0, error=errors_where(b[0] == 0, Cause.DIVISION_BY_ZERO))
 
 
 def _leading(units: Limbs, scale: int) -> tuple[I64, I64]:
@@ -316,7 +332,11 @@ def _fit(kind: DataType, x: Unpacked, precision: Unpacked, scale: Unpacked) -> V
     )
 
 
-def _canonical(kind: DataType, x: Unpacked) -> Value:
+def _scales(kind: DataType, x: Unpacked) -> Value:
+    return Value(kind, np.full(x.n_rows, x.row_scales, np.int64))
+
+
+def _canonical(kind: DataType, x: Unpacked) -> Unpacked:
     scales = x.scale - limbs.trailing_zeros(x.units, x.scale) if x.scale else None
     return Unpacked(kind, x.units, x.scale, scales)
 
@@ -349,6 +369,12 @@ OPERATORS: dict[str, Callable[..., Value | None]] = {
     "numeric_abs": lambda kind, x: Unpacked(kind, limbs.absolute(x.units)[0], x.scale, x.scales),
     "numeric_sign": lambda kind, x: Unpacked(kind, [limbs.sign(x.units)], 0),
     **{op: partial(_round, rounding) for op, rounding in ROUNDINGS.items()},
+    "numeric_div_trunc": _whole_quotient,
+    "numeric_gcd": partial(_on_units, np.gcd),
+    "numeric_lcm": partial(_on_units, np.lcm),
+    "scale": _scales,
+    "min_scale": lambda kind, x: _scales(kind, _canonical(x.type, x)),
+    "trim_scale": _canonical,
     "numeric_sqrt": _sqrt,
     "numeric_power": _power,
     "numeric_ln": wide_logarithms.natural,

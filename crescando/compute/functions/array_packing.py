@@ -27,6 +27,7 @@ from crescando.compute.expressions.joining import (
     value_of,
 )
 from crescando.compute.expressions.slices import Slices
+from crescando.compute.expressions.unhashed import unlisted
 from crescando.compute.expressions.values import Errors, Value, errors_where, merge_errors
 from crescando.compute.functions.equality import canonical_values
 from crescando.compute.guard import claim
@@ -78,7 +79,7 @@ def packed(elements: Value, lengths: I64, kind: DataType, lowers: I64 | None = N
         elements, lengths = elements.take((error == 0).repeat(lengths)), lengths * (error == 0)
     items = runs_of(_items(elements), lengths)
     parts = [part_of(items), _FROM_ONE if lowers is None else _trailers(np.where(lengths > 0, lowers, 1))]
-    canonical, differs = _canonical(elements)
+    canonical, differs = _canonical(unlisted(elements))
     if differs.any():
         keys = runs_of(_items(canonical), lengths)
         parts = [part_of(keys), parts[1], parts[0].only(run_sums(differs, lengths) > 0)]
@@ -97,11 +98,11 @@ def _errors(elements: Value, lengths: I64) -> Errors | None:
     error = None
     if elements.error is not None:
         error = errors_where(run_sums(elements.error > 0, lengths) > 0, Cause.of(out_of_range()))
-    elif elements.type.is_textual and len(elements.data) * elements.get_dictionary().longest > BYTES_MAX:
+    elif elements.type.is_textual and elements.size * elements.listed().get_dictionary().longest > BYTES_MAX:
         strings, index = strings_of(elements)
         sizes = run_sums(strings.char_lengths()[index] * elements.known(), lengths)
         error = errors_where(sizes > BYTES_MAX, Cause.of(too_large()))
-    if len(elements.data) > ELEMENTS_MAX:
+    if elements.size > ELEMENTS_MAX:
         is_long = lengths > ELEMENTS_MAX
         others = None if error is None else error * ~is_long
         error = merge_errors(others, errors_where(is_long, Cause.of(too_many())))
@@ -110,12 +111,13 @@ def _errors(elements: Value, lengths: I64) -> Errors | None:
 
 def _canonical(elements: Value) -> tuple[Value, Mask]:
     """Return the canonical elements, and where they differ from the actual ones."""
-    kind, data = elements.type, elements.data
+    kind = elements.type
+    if not (kind.is_float or (kind.descriptor.canonical and elements.size)):
+        return elements, np.zeros(0, np.bool_)
+    data = elements.data
     if kind.is_float:
         is_minus_zero = (data == 0) & np.signbit(data) & elements.known()
         return Value(kind, np.where(is_minus_zero, -data, data), elements.valid), is_minus_zero
-    if not (kind.descriptor.canonical and len(data)):
-        return elements, np.zeros(0, np.bool_)
     is_known = elements.known()
     firsts, index = factorise([np.where(is_known, data, -1)])  # The frames of a window repeat their elements.
     distinct = canonical_values(Value(kind, data[firsts], is_known[firsts], None, elements.dictionary))
@@ -135,7 +137,7 @@ def _ordered(bits: NDArray[Any]) -> NDArray[Any]:
 
 def _items(elements: Value) -> StringArray:
     """Return the stored item of each element."""
-    kind, is_known, n_rows = elements.type, elements.known(), len(elements.data)
+    kind, is_known, n_rows = elements.type, elements.known(), elements.size
     if kind.is_textual:
         tags = Slices(np.array([_NULL, _PRESENT], np.uint8), is_known.astype(np.int64), np.ones(1, np.int64))
         return joined([tags, rows_of(elements, _ESCAPES), constant(b"\0")], n_rows)

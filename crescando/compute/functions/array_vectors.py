@@ -5,6 +5,7 @@ import numpy as np
 from crescando.catalog.datatypes.arrays import array_type
 from crescando.compute.expressions.joining import (
     ByteSet,
+    chained,
     constant,
     integers,
     joined,
@@ -16,7 +17,7 @@ from crescando.compute.expressions.joining import (
     value_of,
 )
 from crescando.compute.expressions.slices import Incomplete, Slices
-from crescando.compute.expressions.values import Value, both_valid, concatenate
+from crescando.compute.expressions.values import Value, both_valid
 from crescando.compute.functions.array_packing import element_type, packed, unpacked_arrays
 from crescando.compute.functions.registry import widened
 from crescando.compute.functions.vectors import aligned, constant_of, from_results, is_small
@@ -39,10 +40,10 @@ def constructed(*items: Value) -> Incomplete | None:
     if is_small(*items) or any(each.type is not items[0].type for each in items):
         return None
     columns = aligned(*items)
-    n_rows, width = len(columns[0].data), len(columns)
+    n_rows, width = columns[0].size, len(columns)
     claim(8 * n_rows * width)
     by_row = np.arange(n_rows * width).reshape(width, n_rows).T.ravel()
-    elements = concatenate(columns, [n_rows] * width).take(by_row)
+    elements = chained(columns, [n_rows] * width).take(by_row)
     return arrays_of(elements, np.full(n_rows, width), array_type(elements.type))
 
 
@@ -52,10 +53,10 @@ def concatenated(*arrays: Value) -> Incomplete | None:
         return None
     columns = aligned(*arrays)
     parts = list(map(unpacked_arrays, columns))
-    sizes = np.array([len(each.values.data) for each in parts])
+    sizes = np.array([each.values.size for each in parts])
     starts = np.array([each.starts for each in parts]).T + (sizes.cumsum() - sizes)
     lengths, lowers = np.array([each.lengths for each in parts]).T, np.array([x.lowers for x in parts]).T
-    elements = concatenate([each.values for each in parts], sizes.tolist())
+    elements = chained([each.values for each in parts], sizes.tolist())
     found = arrays_of(
         elements.take(ranges(starts.ravel(), lengths.ravel())), lengths.sum(axis=1), arrays[0].type
     )
@@ -88,8 +89,8 @@ def element_at(arrays: Value, subscript: Value) -> Value | None:
     if not is_inside.any():
         return from_results([None], kind).broadcast(len(at))
     found = listed.values.take((listed.starts + at) * is_inside)
-    data = found.data.astype(np.int64) if kind.is_integer else found.data
-    return Value(kind, data, both_valid(found.valid, is_inside), None, found.dictionary)
+    found = Value(kind, found.data.astype(np.int64), found.valid) if kind.is_integer else found
+    return found.masked(both_valid(found.valid, is_inside), None)
 
 
 def joined_strings(arrays: Value, separator: Value, null: Value) -> Incomplete | None:
@@ -111,7 +112,7 @@ def joined_strings(arrays: Value, separator: Value, null: Value) -> Incomplete |
         rows_of(elements) if kind is DataType.STRING else integers(elements.data).only(elements.known()),
         constant((blank or "").encode()).only(~elements.known()),
     )
-    found = value_of(runs_of(joined(parts, len(elements.data)), counts), DataType.STRING)
+    found = value_of(runs_of(joined(parts, elements.size), counts), DataType.STRING)
     found.valid = arrays.valid
     return Incomplete(found, is_declined)
 
@@ -123,7 +124,7 @@ def split(strings: Value, separator: Value, *null: Value) -> Incomplete | None:
         return None
     [strings] = aligned(strings)
     contents = rows_of(strings)
-    terminated = joined([contents, constant(between).only(contents.lengths > 0)], len(strings.data))
+    terminated = joined([contents, constant(between).only(contents.lengths > 0)], strings.size)
     stops = ByteSet(between).positions(terminated.heap)
     starts = np.append(0, stops + 1)[:-1]
     elements = value_of(

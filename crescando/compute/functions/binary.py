@@ -15,6 +15,7 @@ from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions import string_parts
 from crescando.compute.expressions.joining import constant, joined, part_of, strings_of, value_of
+from crescando.compute.expressions.slices import distinct_slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import byte_vectors as vectors
 from crescando.compute.functions.formatting import check_length
@@ -195,10 +196,12 @@ def _md5(data: bytes) -> str:
 
 
 def _define_hash(name: str) -> None:
+    new = getattr(hashlib, name)
+
     @_define(name, f"{name}: bytea -> bytea", can_fail=False)
     def digest(data: bytes) -> bytes:
         """The SHA-2 hash with this many bits."""
-        return hashlib.new(name, data).digest()
+        return bytes(new(data).digest())
 
 
 for _name in ("sha224", "sha256", "sha384", "sha512"):
@@ -218,7 +221,20 @@ def _castagnoli_remainder(value: int) -> int:
     return value
 
 
-@_define("crc32c", "crc32c: bytea -> int8", can_fail=False)
+def _all_crc32c(value: Value) -> Value | None:
+    slices, index = distinct_slices(value)
+    if (longest := int(slices.lengths.max())) > len(slices.lengths):  # Each byte costs a pass.
+        return None
+    table = np.array(list(map(_castagnoli_remainder, range(256))), np.uint32)
+    checksums, rows = np.full(len(slices.starts), 0xFFFFFFFF, np.uint32), np.arange(len(slices.starts))
+    for at in range(longest):
+        rows = rows[slices.lengths[rows] > at]
+        old = checksums[rows]
+        checksums[rows] = old >> 8 ^ table[old.astype(np.uint8) ^ slices.heap[slices.starts[rows] + at]]
+    return Value(DataType.INT64, (~checksums).astype(np.int64)[index])
+
+
+@_define("crc32c", "crc32c: bytea -> int8", can_fail=False, vector=with_constants(_all_crc32c))
 def _crc32c(data: bytes) -> int:
     """The CRC-32C checksum."""
     checksum = 0xFFFFFFFF

@@ -8,6 +8,7 @@ import numpy as np
 from crescando.compute import kernels
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.joining import (
+    NOT_ASCII,
     ByteSet,
     Escapes,
     constant,
@@ -19,33 +20,24 @@ from crescando.compute.expressions.joining import (
     value_of,
 )
 from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices
-from crescando.compute.expressions.values import Value, interned
+from crescando.compute.expressions.values import Value
 from crescando.compute.guard import claim
-from crescando.compute.kernels.base import Mask
 from crescando.compute.kernels.digits import md5_digits
 from crescando.compute.statement.functions import STRING_LENGTH_MAX
 from crescando.schema import DataType
 
-_BACKSLASH, _NOT_ASCII = ByteSet(b"\\"), ByteSet(bytes(range(0x80, 0x100)))
+_BACKSLASH = ByteSet(b"\\")
 _NUL_OR_NOT_ASCII = ByteSet(bytes([0, *range(0x80, 0x100)]))
 _NOT_IN_NAMES = ByteSet(bytes(set(range(256)) - set(b"abcdefghijklmnopqrstuvwxyz0123456789_")))
 
 _IN_LITERALS, _IN_NAMES = Escapes({ord("'"): b"''", ord("\\"): b"\\\\"}), Escapes({ord('"'): b'""'})
 
 
-def _has(members: ByteSet, strings: StringArray) -> Mask:
-    return members.counts(strings) > 0
-
-
 def _retyped(value: Value, kind: DataType, declining: ByteSet | None) -> Incomplete:
     """Return the same bytes as another type, except for the strings that have certain bytes."""
     strings, index = strings_of(value)
-    is_declined = np.zeros(len(strings), np.bool_) if declining is None else _has(declining, strings)
-    typed = StringArray(strings.heap, strings.offsets, kind is DataType.BYTES)
-    typed.is_distinct = True
-    dictionary, codes = interned(typed, kind)
-    dictionary.lineage.is_transient = True
-    return Incomplete(Value(kind, codes[index], dictionary=dictionary), is_declined[index])
+    is_declined = np.zeros(len(strings), np.bool_) if declining is None else declining.occurs_in(strings)
+    return Incomplete(value_of(strings, kind).take(index), is_declined[index])
 
 
 def without_escapes(kind: DataType, value: Value) -> Incomplete:
@@ -63,7 +55,7 @@ def from_bytes(value: Value, encoding: str) -> Incomplete | None:
     if encoding.upper() not in ("UTF8", "UTF-8") or value.get_dictionary().longest > STRING_LENGTH_MAX:
         return None
     strings, index = strings_of(value)
-    is_declined = _has(_NUL_OR_NOT_ASCII, strings)
+    is_declined = _NUL_OR_NOT_ASCII.occurs_in(strings)
     found = value_of(strings.take(np.arange(len(strings)), ~is_declined), DataType.STRING)
     return Incomplete(found.take(index), is_declined[index])
 
@@ -111,11 +103,23 @@ def with_bits(value: Value, index: int, mask: int, bits: int) -> Incomplete | No
 def reversed_bytes(value: Value) -> Incomplete:
     """Compute ``reverse``."""
     strings, index = strings_of(value)
-    is_declined = _has(_NOT_ASCII, strings) & (not strings.binary)
+    is_declined = NOT_ASCII.occurs_in(strings) & (not strings.binary)
     strings = strings.take(np.arange(len(strings)), ~is_declined) if is_declined.any() else strings
     offsets = strings.offsets.astype(np.int64)
     backwards = StringArray(strings.heap[: offsets[-1]][::-1].copy(), offsets[-1] - offsets[::-1])
     return Incomplete(value_of(backwards, value.type).take(len(strings) - 1 - index), is_declined[index])
+
+
+def capitalized(value: Value) -> Incomplete:
+    """Compute ``initcap``."""
+    strings, index = strings_of(value)
+    is_letter = (strings.heap | 0x20) - np.uint8(ord("a")) < 26
+    follows_word = np.append(False, is_letter | (strings.heap - np.uint8(ord("0")) < 10))
+    follows_word[strings.offsets] = False
+    case_bits = is_letter.view(np.uint8) * np.uint8(0x20)
+    heap = (strings.heap | case_bits) ^ case_bits * ~follows_word[:-1]
+    found = value_of(StringArray(heap, strings.offsets), value.type)
+    return Incomplete(found.take(index), NOT_ASCII.occurs_in(strings)[index])
 
 
 def repeated(value: Value, count: int) -> Value | None:
@@ -147,7 +151,7 @@ def overlaid(value: Value, new: str | bytes, start: int, count: int | None = Non
     ):
         return None
     strings, index = strings_of(value)
-    is_declined = _has(_NOT_ASCII, strings) & (not strings.binary)
+    is_declined = NOT_ASCII.occurs_in(strings) & (not strings.binary)
     whole = part_of(strings).only(~is_declined)
     skipped = np.minimum(whole.lengths, start - 1 + count)
     head = whole._replace(lengths=np.minimum(whole.lengths, start - 1))
@@ -161,7 +165,7 @@ def literals(value: Value) -> Value | None:
         return None
     (strings, index), quote = strings_of(value), constant(b"'")
     parts = (
-        constant(b"E").only(_has(_BACKSLASH, strings)),
+        constant(b"E").only(_BACKSLASH.occurs_in(strings)),
         quote,
         part_of(_IN_LITERALS.applied(strings)),
         quote,
@@ -174,7 +178,7 @@ def identifiers(value: Value, *, keyword_bytes_max: int) -> Incomplete | None:
     if 2 * value.get_dictionary().longest + 2 > STRING_LENGTH_MAX:
         return None
     strings, index = strings_of(value)
-    is_quoted = _has(_NOT_IN_NAMES, strings) | (part_of(strings).bytes_at(0) <= ord("9"))
+    is_quoted = _NOT_IN_NAMES.occurs_in(strings) | (part_of(strings).bytes_at(0) <= ord("9"))
     quote, is_declined = constant(b'"').only(is_quoted), ~is_quoted & (strings.lengths <= keyword_bytes_max)
     found = joined([quote, part_of(_IN_NAMES.applied(strings)), quote], len(strings))
     return Incomplete(value_of(found, value.type).take(index), is_declined[index])
@@ -184,5 +188,4 @@ def md5_hashes(value: Value) -> Value:
     """Compute ``md5``."""
     slices, index = distinct_slices(value)
     digits = kernels.selected(md5_digits)(*slices)
-    dictionary, codes = interned(StringArray(digits, np.arange(0, len(digits) + 1, 32)), DataType.STRING)
-    return Value(DataType.STRING, codes[index], dictionary=dictionary)
+    return value_of(StringArray(digits, np.arange(0, len(digits) + 1, 32)), DataType.STRING).take(index)

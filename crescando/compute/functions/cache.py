@@ -2,7 +2,8 @@
 
 A code never changes its meaning, so no write invalidates a result. Results are computed when rows first need
 them, and freed with their dictionary. String results get a dictionary that only grows too, so a function of
-those is cached in turn. The cache affects only speed.
+those is cached in turn. Since hashing costs more than a vectorised function, its string results are kept only
+once they are needed again. The cache affects only speed.
 
 The strings of a query's result have new codes in each execution. For a function that costs far more than
 hashing them, `ResultCache.with_lasting_codes` first encodes them in a dictionary that the cache owns.
@@ -25,9 +26,10 @@ from numpy.typing import NDArray
 from crescando.compute.columns.dictionary import Dictionary, Lineage
 from crescando.compute.columns.dictionary_view import DictionaryView
 from crescando.compute.columns.dtypes import PHYSICAL
-from crescando.compute.columns.sort_keys import I64
+from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.values import Value, concatenate, distinct_codes, new_dictionary, recode
+from crescando.compute.expressions.work import WORK
 from crescando.compute.guard import unguarded
 from crescando.compute.statement.functions import PLUGIN_CODES
 from crescando.schema import DataType
@@ -49,6 +51,9 @@ _STRING_BYTES_MAX = 1_024
 
 _RESULT_BYTES_PER_BYTE = 10
 """Allows for collation keys, which are several times as long as their strings, and for their dictionary."""
+
+_EAGER_CODES_MAX = 4_096
+"""All results for a dictionary of up to this size are kept at once."""
 
 _ENTRY_BYTES = 8_192
 _MISSING, _KNOWN, _NULL = 0, 1, 2  # A larger state is `_NULL` plus a cause.
@@ -92,11 +97,13 @@ class _Entry:
         self._data: NDArray[Any] = np.zeros(1, PHYSICAL[kind])
         self._strings = new_dictionary(kind) if kind.is_textual else None
         self._view = DictionaryView(self._strings) if self._strings else None
+        self._were_needed: Mask = np.zeros(1, np.bool_)
         self.has_long_results = False
 
     @property
     def n_bytes(self) -> int:
-        return self._states.nbytes + self._data.nbytes + (self._view.n_bytes if self._view else 0)
+        n_bytes = self._states.nbytes + self._data.nbytes + self._were_needed.nbytes
+        return n_bytes + (self._view.n_bytes if self._view else 0)
 
     def results(self, argument: Value, compute: Compute) -> Value:
         dictionary, slots = argument.get_dictionary(), np.add(argument.data, 1, dtype=np.int64)
@@ -107,10 +114,13 @@ class _Entry:
         is_new = states == _MISSING
         missing, index = distinct_codes(slots[is_new], len(dictionary) + 1)
         valid = None if missing[0] else missing > 0
+        n_calls, n_slots = WORK.calls, len(dictionary) + 2
         found = compute(Value(argument.type, np.maximum(missing - 1, 0), valid, None, dictionary))
-        self._changes.submit(
-            partial(self._store, missing, found.broadcast(len(missing)), len(dictionary) + 2)
-        )
+        found = found.broadcast(len(missing))
+        is_vectorised = 2 * (WORK.calls - n_calls) < len(missing)
+        if self._strings and is_vectorised and is_new.all() and self._are_first(missing, n_slots):
+            return found.take(index)
+        self._changes.submit(partial(self._store, missing, found, n_slots))
         if (latest := self._states.take(slots, mode="clip")).all():
             return self._stored(slots, latest)
         # Another thread has yet to store the new results, or some are not kept.
@@ -118,6 +128,16 @@ class _Entry:
         rows[is_new], rows[known] = index, len(missing) + np.arange(len(known))
         parts = found, self._stored(slots[known], states[known])
         return concatenate(parts, (len(missing), len(known))).take(rows)
+
+    def _are_first(self, slots: I64, n_slots: int) -> bool:
+        """Return whether most of some slots are needed for the first time. A race only postpones a result."""
+        if n_slots <= _EAGER_CODES_MAX:
+            return False
+        if len(were_needed := self._were_needed) < n_slots:
+            were_needed = self._were_needed = _extended(were_needed, n_slots + len(were_needed) // 8)
+        n_repeated = np.count_nonzero(were_needed[slots])
+        were_needed[slots] = True
+        return bool(2 * n_repeated < len(slots))
 
     def _stored(self, slots: I64, states: NDArray[Any]) -> Value:
         worst = states.max(initial=_KNOWN)

@@ -70,10 +70,7 @@ def _changed_cases(function: str, value: Value, name: Value) -> Computed | None:
     collation = collation_named(constant_of(name) or "")
     if collation is None or function not in collation.cases or collation.is_turkic:
         return None
-    dictionary, codes = strings.change_case(
-        value.get_dictionary(), value.data, upper=function == "upper", otherwise=collation.cases[function]
-    )
-    return codes, None, dictionary
+    return strings.change_case(value, upper=function == "upper")
 
 
 for _name in ("lower", "upper", "initcap", "casefold"):

@@ -10,24 +10,22 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from crescando.catalog.datatypes.elements import from_string
 from crescando.catalog.datatypes.floats import float4_text, float8_text, parse_float
-from crescando.compute.columns.scaled import POWERS
 from crescando.compute.expressions.arithmetic import Checked
-from crescando.compute.expressions.joining import constant, integers, joined, value_of
-from crescando.compute.expressions.slices import Incomplete, Slices, read_numbers
+from crescando.compute.expressions.arrow_strings import from_arrow
+from crescando.compute.expressions.joining import value_of
+from crescando.compute.expressions.slices import Incomplete, read_numbers
 from crescando.compute.expressions.values import Value, errors_where, merge_errors
 from crescando.compute.functions.registry import define
-from crescando.compute.functions.vectors import Computed, is_small
+from crescando.compute.functions.vectors import Computed
 from crescando.compute.guard import claim
-from crescando.compute.kernels.base import Mask
 from crescando.compute.statement.functions import Cause
 from crescando.schema import DataType
 
 _PRINTED_BYTES = 24
-_SHORT_SCALE_MAX = 6
+_PRINTED_ROWS_MIN = 256
 _INT64_END = float(1 << 63)
 DUCKDB_FAILURE = f"error('{Cause.FLOAT_RANGE.message}')"
 
@@ -133,39 +131,18 @@ def _real(x: float) -> float | Cause:
     return float(result) if error is None else Cause.FLOAT_RANGE
 
 
-def _short_decimals(floats: NDArray[Any], end: float) -> tuple[list[Slices], Mask]:
-    """Print the floats below `end` that stand for decimals with few places, and return which those are.
-
-    No two decimals with fewer than `end` units round to the same float, so these are the shortest digits.
-    """
-    sizes = np.abs(floats).astype(np.float64)
-    scales = np.full(len(floats), -1)
-    for scale in range(_SHORT_SCALE_MAX, -1, -1):
-        rounded = np.rint(sizes * 10.0**scale)
-        scales[(rounded < end) & ((rounded / 10.0**scale).astype(floats.dtype) == sizes)] = scale
-    powers = POWERS[np.maximum(scales, 0)]
-    whole, fraction = np.divmod(np.rint(sizes * powers).astype(np.int64), powers)
-    padded = integers(powers + fraction)  # The leading 1 keeps the zeros after the point.
-    places = Slices(padded.heap, padded.starts + 1, padded.lengths - 1)
-    parts = constant(b"-").only(np.signbit(floats)), integers(whole), constant(b".").only(scales > 0), places
-    return [each.only(scales >= 0) for each in parts], scales >= 0
-
-
 def _positional(dtype: type[np.floating], end: float, x: Value) -> Computed | None:
-    """Print the floats that need no exponent. NumPy finds the same shortest digits as PostgreSQL."""
-    if is_small(x):
+    """Print the floats that need no exponent. Arrow finds the same shortest digits as PostgreSQL."""
+    if len(x.data) < _PRINTED_ROWS_MIN:
         return None
+    import pyarrow as pa
+
     with np.errstate(all="ignore"):
         floats = x.data.astype(dtype)
     is_positional = ((np.abs(floats) > 1e-4) | (floats == 0)) & (np.abs(floats) < end)
     claim(_PRINTED_BYTES * len(floats))
-    parts, is_short = _short_decimals(np.where(is_positional, floats, dtype(1)), end)
-    if not is_short.all():
-        strings = floats[~is_short].astype(f"S{_PRINTED_BYTES}")
-        starts = np.arange(len(strings)) * _PRINTED_BYTES
-        digits = Slices(strings.view(np.uint8), starts, np.strings.str_len(strings))
-        parts.append(digits.take((~is_short).cumsum() - 1).only(~is_short))
-    return Incomplete(value_of(joined(parts, len(floats)), DataType.STRING), ~is_positional)
+    strings = from_arrow(pa.array(floats).cast(pa.large_string()))
+    return Incomplete(value_of(strings, DataType.STRING), ~is_positional)
 
 
 define(
@@ -173,7 +150,7 @@ define(
     "float8out",
     "cast: float8 -> text",
     can_fail=False,
-    vector=partial(_positional, np.float64, 1e15),
+    vector=partial(_positional, np.float64, 1e10),
 )(float8_text)
 define(
     "mathematics",

@@ -8,6 +8,7 @@ from typing import AnyStr
 from crescando.catalog.datatypes.registry import DataError
 from crescando.catalog.datatypes.unicode_escapes import decoded
 from crescando.compute.expressions import case, string_parts
+from crescando.compute.expressions.joining import constant, joined, rows_of, value_of
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import byte_vectors as vectors
 from crescando.compute.functions.registry import define
@@ -45,9 +46,10 @@ def check_length(length: int) -> None:
 
 
 def _joined_columns(separator: Value, *parts: Value) -> Value | None:
-    if is_small(*parts) or (constant := constant_of(separator)) is None:
+    if is_small(separator, *parts) or not parts:
         return None
-    return string_parts.separated(constant, aligned(*parts))
+    separator, *columns = aligned(separator, *parts)
+    return string_parts.separated(separator, columns)
 
 
 @_define(
@@ -146,19 +148,35 @@ class _Formatter:
         return string.ljust(abs(width)) if minus or width < 0 else string.rjust(width)
 
 
+def _formatted_columns(template: Value, *values: Value) -> Value | None:
+    """Compute ``format`` for a constant template whose specifiers are all ``%s``."""
+    if is_small(template, *values) or not (written := constant_of(template)):
+        return None
+    first, *literals = written.split("%s")
+    if "%" in first + "".join(literals) or not 0 < len(literals) <= len(values):
+        return None
+    columns, parts = aligned(template, *values)[1:], [constant(first.encode())]
+    for column, literal in zip(columns, literals, strict=False):
+        parts += rows_of(column), constant(literal.encode())
+    if len(written) + sum(int(each.lengths.max()) for each in parts) > STRING_LENGTH_MAX:
+        return None
+    return value_of(joined(parts, columns[0].size), DataType.STRING)
+
+
 @_define(
     "format",
     "format: text -> text",
     accepts_null=True,
     is_variadic=True,
     size=lambda template, *values: template * (1 + sum(values)),
+    vector=_formatted_columns,
 )
 def _format(template: str | None, *values: str | None) -> str | None:
     """Inserts values for `%s`, names for `%I` and literals for `%L`, with optional positions and widths."""
     return template and re.sub(_SPECIFIER, _Formatter(values, len(template)), template)
 
 
-@_define("initcap", "initcap: text -> text", can_fail=False)
+@_define("initcap", "initcap: text -> text", can_fail=False, vector=with_constants(vectors.capitalized))
 def _capitalized(string: str) -> str:
     """Each word in lower case, with an initial capital."""
     return case.capitalized(string)

@@ -2,18 +2,23 @@
 
 import math
 import re
+from functools import partial
 from typing import Any
 
 import numpy as np
 
 from crescando.compute import kernels
 from crescando.compute.expressions.arithmetic import Checked
-from crescando.compute.expressions.slices import Incomplete, distinct_slices
+from crescando.compute.expressions.joining import joined, value_of
+from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions.registry import define
+from crescando.compute.functions.vectors import is_small
 from crescando.compute.kernels.digits import read_hex
 from crescando.compute.statement.functions import Cause
 from crescando.schema import DataType
+
+_DIGITS = np.frombuffer(b"0123456789abcdef", np.uint8)
 
 _HEXADECIMAL, _BINARY = "[xX][0-9a-fA-F]*", "[bB]?[01]*"
 _UNSIGNED_SQL = (
@@ -72,6 +77,25 @@ def _define_shifts(kind: str, bits: int) -> None:
         return i >> (n & count_mask)
 
 
+def _digits(bits: int, letter: str, i: int) -> str:
+    """The hexadecimal, octal or binary digits, in two's complement."""
+    return format(i % (1 << bits), letter)
+
+
+def _all_digits(bits: int, digit_bits: int, i: Value) -> Value | None:
+    if is_small(i):
+        return None
+    rest = i.data.astype(np.uint64) & np.uint64((1 << bits) - 1)
+    width = max(-(-int(rest.max()).bit_length() // digit_bits), 1)
+    characters, lengths = np.empty((len(rest), width), np.uint8), np.ones(len(rest), np.int64)
+    for place in reversed(range(width)):
+        characters[:, place] = _DIGITS[rest.astype(np.uint8) & (1 << digit_bits) - 1]
+        rest >>= digit_bits
+        lengths += rest != 0
+    digits = Slices(characters.ravel(), np.arange(width, characters.size + 1, width) - lengths, lengths)
+    return value_of(joined([digits], len(lengths)), DataType.STRING)
+
+
 def _define_functions(kind: str, bits: int) -> None:
     def fitting(result: int) -> int | Cause:
         return Cause.OVERFLOW if result >> bits - 1 else result
@@ -95,20 +119,11 @@ def _define_functions(kind: str, bits: int) -> None:
         """The least common multiple."""
         return fitting(math.lcm(i, n))
 
-    @define("mathematics", f"to_hex{bits}", f"to_hex: {kind} -> text", can_fail=False)
-    def to_hex(i: int) -> str:
-        """The hexadecimal digits, in two's complement."""
-        return f"{i % (1 << bits):x}"
-
-    @define("mathematics", f"to_oct{bits}", f"to_oct: {kind} -> text", can_fail=False)
-    def to_oct(i: int) -> str:
-        """The octal digits, in two's complement."""
-        return f"{i % (1 << bits):o}"
-
-    @define("mathematics", f"to_bin{bits}", f"to_bin: {kind} -> text", can_fail=False)
-    def to_bin(i: int) -> str:
-        """The binary digits, in two's complement."""
-        return f"{i % (1 << bits):b}"
+    for name, letter, digit_bits in ("hex", "x", 4), ("oct", "o", 3), ("bin", "b", 1):
+        vector = partial(_all_digits, bits, digit_bits)
+        define(
+            "mathematics", f"to_{name}{bits}", f"to_{name}: {kind} -> text", can_fail=False, vector=vector
+        )(partial(_digits, bits, letter))
 
 
 _define_shifts("int2", 16)

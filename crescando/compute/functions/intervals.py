@@ -35,6 +35,7 @@ from crescando.compute.statement.functions import Cause
 
 _define = partial(define, "times")
 _DAY_S = DAY // SECOND
+_EXACT_MAX = 1 << 51
 
 # Parts
 
@@ -74,7 +75,16 @@ def _length(span: Span) -> int | Cause:
     return total if abs(total := length(span)) < 1 << 63 else Cause.OVERFLOW
 
 
-@_define("make_interval", "make_interval: int4 int4 int4 int4 int4 int4 float8 -> interval")
+def _make_all(*fields: Value) -> Value | None:
+    # As floats, the sums cannot wrap around. They are exact unless they are huge.
+    years, months, weeks, days, hours, mins, secs = (each.data.astype(np.float64) for each in fields)
+    with np.errstate(all="ignore"):
+        parts = years * 12 + months, weeks * 7 + days, hours * HOUR + mins * MINUTE + np.rint(secs * SECOND)
+        is_exact = all(np.abs(x).max() < _EXACT_MAX for x in (hours * HOUR, mins * MINUTE, secs * SECOND))
+    return vectors.intervals(*parts) if is_exact else None
+
+
+@_define("make_interval", "make_interval: int4 int4 int4 int4 int4 int4 float8 -> interval", vector=_make_all)
 def _make(years: int, months: int, weeks: int, days: int, hours: int, mins: int, secs: float) -> Span:
     """An interval of `years`, `months`, `weeks`, `days`, `hours`, `mins` and `secs`; each defaults to 0."""
     if not math.isfinite(secs * SECOND):

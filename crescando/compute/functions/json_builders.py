@@ -78,7 +78,9 @@ def _pairs(fields: Strings) -> str:
     return _joined("{ ", present(fields), ", ", " }")
 
 
-@define("json", "json_object", "json_object: _text _text? -> json", size=escaped_size)
+@define(
+    "json", "json_object", "json_object: _text _text? -> json", size=escaped_size, vector=vectors.alternating
+)
 def _of_strings(keys: Strings, values: Strings | None = None) -> str:
     """An object from alternating keys and values, or from one array of each."""
     if values is None:
@@ -88,7 +90,13 @@ def _of_strings(keys: Strings, values: Strings | None = None) -> str:
     return _object(keys, [None if each is None else json.quoted(each) for each in values], " : ", ", ")
 
 
-@define("json", "jsonb_object", "jsonb_object: _text _text? -> jsonb", size=escaped_size)
+@define(
+    "json",
+    "jsonb_object",
+    "jsonb_object: _text _text? -> jsonb",
+    size=escaped_size,
+    vector=vectors.normalized_alternating,
+)
 def _jsonb_of_strings(keys: Strings, values: Strings | None = None) -> str:
     """An object from alternating keys and values, or from one array of each."""
     return json.normalized(_of_strings(keys, values))

@@ -27,6 +27,7 @@ from crescando.compute.expressions.joining import (
 from crescando.compute.expressions.slices import Incomplete, Slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions.array_packing import unpacked_arrays
+from crescando.compute.functions.json_normalizing import normalized
 from crescando.compute.functions.json_outlines import are_valid
 from crescando.compute.functions.vectors import aligned, constant_of, is_small
 from crescando.compute.kernels.base import I64, Mask
@@ -149,6 +150,27 @@ def objects(keys: Value, fields: Value, colon: Value, comma: Value) -> Incomplet
     members = [commas, *converted(name, "string"), constant(between.encode()), *_or_null(content)]
     is_invalid = (names.lengths != contents.lengths) | (run_sums(~name.known(), counts) > 0)
     return enclosed(b"{", members, counts, b"}", is_invalid)
+
+
+def alternating(elements: Value, *others: Value) -> Incomplete | None:
+    """Compute ``json_object`` of one array."""
+    if others or is_small(elements):
+        return None
+    listed = unpacked_arrays(*aligned(elements))
+    counts = listed.lengths // 2
+    at = ranges(listed.starts, 2 * counts)
+    name, content = listed.values.take(at[::2]), listed.values.take(at[1::2])
+    commas, null = constant(b", ").only(~run_starts(counts)), _NULL.only(~content.known())
+    members = [commas, *converted(name, "string"), constant(b" : "), *converted(content, "string"), null]
+    is_invalid = (listed.lengths % 2 == 1) | (run_sums(~name.known(), counts) > 0)
+    return enclosed(b"{", members, counts, b"}", is_invalid)
+
+
+def normalized_alternating(*values: Value) -> Incomplete | None:
+    """Compute ``jsonb_object`` of one array."""
+    if (built := alternating(*values)) is None or (found := normalized(built.value)) is None:
+        return None
+    return Incomplete(found.value, found.is_declined | built.is_declined)
 
 
 def pair(key: Value, field: Value) -> Incomplete | None:

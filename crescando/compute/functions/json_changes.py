@@ -1,11 +1,13 @@
 """The functions that return a changed JSON document."""
 
+from functools import partial
 from typing import Any
 
 from crescando.catalog.datatypes import json
 from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.functions import json_splices as splices
 from crescando.compute.functions.json_access import Path, index_of
+from crescando.compute.functions.json_layouts import indented, stripped
 from crescando.compute.functions.registry import define
 
 GAP_MAX = 1_000
@@ -148,20 +150,24 @@ def _stripped(pairs: list[tuple[str, Any]]) -> bytes:
 _STRIPPER = json.decoder(str.encode, _stripped)
 
 
-@define("json", "json_strip_nulls", "json_strip_nulls: json -> json")
+@define(
+    "json", "json_strip_nulls", "json_strip_nulls: json -> json", vector=partial(stripped, is_jsonb=False)
+)
 def _strip_nulls(document: str) -> str:
     """Removes the fields whose value is null, at all levels."""
     json.check_escapes(document)
     return _compact(json.decoded(document, _STRIPPER))
 
 
-@define("json", "jsonb_strip_nulls", "jsonb_strip_nulls: jsonb -> jsonb")
+@define(
+    "json", "jsonb_strip_nulls", "jsonb_strip_nulls: jsonb -> jsonb", vector=partial(stripped, is_jsonb=True)
+)
 def _jsonb_strip_nulls(document: str) -> str:
     """Removes the fields whose value is null, at all levels."""
     return json.normalized(_strip_nulls(json.normalized(document)))
 
 
-@define("json", "jsonb_pretty", "jsonb_pretty: jsonb -> text", size=lambda n: 16 * n)
+@define("json", "jsonb_pretty", "jsonb_pretty: jsonb -> text", size=lambda n: 16 * n, vector=indented)
 def _pretty(document: str) -> str:
     """The document with one indented line per value."""
     lines, length = [], 0

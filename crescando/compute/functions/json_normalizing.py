@@ -37,7 +37,7 @@ _TOKEN_BYTES = 32
 """About the size of the arrays that describe a token."""
 
 
-class _Tokens(NamedTuple):
+class Tokens(NamedTuple):
     """Brackets, keys and scalars, without commas and colons. `firsts` has the first byte of each."""
 
     slices: Slices
@@ -45,11 +45,17 @@ class _Tokens(NamedTuple):
     is_key: Mask
     documents: I64
 
-    def take(self, index: I64) -> _Tokens:
-        return _Tokens(self.slices.take(index), self.firsts[index], self.is_key[index], self.documents[index])
+    def take(self, index: I64) -> Tokens:
+        return Tokens(self.slices.take(index), self.firsts[index], self.is_key[index], self.documents[index])
 
     def are(self, first: bytes, second: bytes) -> Mask:
         found: Mask = (self.firsts == ord(first)) | (self.firsts == ord(second))
+        return found
+
+    def follow_commas(self) -> Mask:
+        """Return which tokens have a comma before them."""
+        follows_value = np.roll(~(self.is_key | self.are(b"{", b"[")), 1)
+        found: Mask = follows_value & ~self.are(b"}", b"]") & (np.diff(self.documents, prepend=-1) == 0)
         return found
 
 
@@ -58,9 +64,9 @@ def are_normalized(strings: Sequence[str]) -> Mask:
     return are_normal(part_of(StringArray.of(strings)))
 
 
-def are_normal(documents: Slices) -> Mask:
-    """Like `are_normalized`."""
-    found = are_valid(documents)
+def are_normal(documents: Slices, is_valid: Mask | None = None) -> Mask:
+    """Like `are_normalized`. A caller that has parsed the documents passes which of them are valid."""
+    found = are_valid(documents) if is_valid is None else is_valid.copy()
     if len(valid := found.nonzero()[0]):
         found[valid] = kernels.compiled("documents").are_normal(*documents.take(valid))
     return found
@@ -77,17 +83,27 @@ def normalized(value: Value) -> Incomplete | None:
 
 def normal_forms(strings: StringArray) -> tuple[StringArray, Mask]:
     """Normalize documents. Decline invalid ones, and those with rare spellings of strings and numbers."""
+    is_valid = are_valid(part_of(strings))
+    if not is_valid.any():
+        return strings, ~is_valid
+    if not is_valid.all():
+        strings = strings.take(np.arange(len(strings)), is_valid)
+    if kernels.compiled("documents").are_normal(*part_of(strings)).all():
+        return strings, ~is_valid
+    tokens, is_declined = tokens_of(strings, is_sorted=True)
+    return written(tokens, len(strings)), is_declined
+
+
+def tokens_of(strings: StringArray, *, is_sorted: bool) -> tuple[Tokens, Mask]:
+    """Split documents, and decline the same ones as `normal_forms`. Sorted fields are as in ``jsonb``."""
     is_declined = ~are_valid(part_of(strings))
-    if is_declined.all():
-        return strings, is_declined
     if is_declined.any():
         strings = strings.take(np.arange(len(strings)), ~is_declined)
-    if kernels.compiled("documents").are_normal(*part_of(strings)).all():
-        return strings, is_declined
+    are_sorted = not is_sorted or kernels.compiled("documents").are_normal(*part_of(strings)).all()
     strings = _without_space(strings)
     tokens = _split(strings)
     is_declined[_with_rare_spellings(strings, tokens)] = True
-    return _joined(_sorted_fields(tokens), len(strings)), is_declined
+    return tokens if are_sorted else _sorted_fields(tokens), is_declined
 
 
 def _outside_of_strings(wanted: ByteSet, strings: StringArray) -> I64:
@@ -106,7 +122,7 @@ def _without_space(strings: StringArray) -> StringArray:
     )
 
 
-def _split(strings: StringArray) -> _Tokens:
+def _split(strings: StringArray) -> Tokens:
     """Return the tokens of documents that have no space between them."""
     heap, marks = strings.heap, _outside_of_strings(_PUNCTUATION, strings)
     claim(_TOKEN_BYTES * len(marks))
@@ -116,11 +132,11 @@ def _split(strings: StringArray) -> _Tokens:
     firsts = heap[bounds[:-1]].astype(np.int64)
     is_colon = firsts == ord(":")
     documents = np.arange(len(strings)).repeat(np.diff(bounds.searchsorted(strings.offsets)))
-    tokens = _Tokens(Slices(heap, bounds[:-1], np.diff(bounds)), firsts, np.roll(is_colon, -1), documents)
+    tokens = Tokens(Slices(heap, bounds[:-1], np.diff(bounds)), firsts, np.roll(is_colon, -1), documents)
     return tokens.take((~is_colon & (firsts != ord(","))).nonzero()[0])
 
 
-def _with_rare_spellings(strings: StringArray, tokens: _Tokens) -> I64:
+def _with_rare_spellings(strings: StringArray, tokens: Tokens) -> I64:
     """Return the documents in which a token must be rewritten, or a key must be decoded to sort it."""
     escapes = escape_positions(_BACKSLASH, strings.heap)
     escaped, owners = strings.heap[escapes + 1], tokens.slices.starts.searchsorted(escapes, "right") - 1
@@ -130,7 +146,7 @@ def _with_rare_spellings(strings: StringArray, tokens: _Tokens) -> I64:
     return np.concatenate([tokens.documents[owners[is_rare]], numbers.documents[lengths == DECLINED]])
 
 
-def _sorted_fields(tokens: _Tokens) -> _Tokens:
+def _sorted_fields(tokens: Tokens) -> Tokens:
     """Sort the fields of each object by the length and bytes of their keys. Of equal keys, keep the last."""
     if not tokens.is_key.any():
         return tokens
@@ -152,7 +168,7 @@ def _sorted_fields(tokens: _Tokens) -> _Tokens:
     return tokens.take(permutation)
 
 
-def _fields(tokens: _Tokens) -> tuple[I64, I64, I64]:
+def _fields(tokens: Tokens) -> tuple[I64, I64, I64]:
     """Return the key of each field, its number of tokens, and its object, in the order of objects."""
     is_closer = tokens.firsts == ord("}")
     depths = (tokens.firsts == ord("{")).cumsum() - is_closer.cumsum() + is_closer
@@ -162,7 +178,7 @@ def _fields(tokens: _Tokens) -> tuple[I64, I64, I64]:
     return bounds[fields], bounds[fields + 1] - bounds[fields], is_closer[bounds].cumsum()[fields]
 
 
-def _spread(numbers: I64, starts: I64, sizes: I64, tokens: _Tokens) -> I64:
+def _spread(numbers: I64, starts: I64, sizes: I64, tokens: Tokens) -> I64:
     """Return for each token the sum of the numbers of the fields that contain it."""
     steps = np.zeros(len(tokens.firsts), np.int64)
     steps[starts] = numbers
@@ -170,8 +186,8 @@ def _spread(numbers: I64, starts: I64, sizes: I64, tokens: _Tokens) -> I64:
     return steps.cumsum()
 
 
-def _joined(tokens: _Tokens, n_documents: int) -> StringArray:
-    follows_value = np.roll(~(tokens.is_key | tokens.are(b"{", b"[")), 1)
-    has_comma = follows_value & ~tokens.are(b"}", b"]") & (np.diff(tokens.documents, prepend=-1) == 0)
-    parts = [constant(b", ").only(has_comma), tokens.slices, constant(b": ").only(tokens.is_key)]
-    return runs_of(joined(parts, len(has_comma)), np.bincount(tokens.documents, minlength=n_documents))
+def written(tokens: Tokens, n_documents: int, space: bytes = b" ") -> StringArray:
+    """Join tokens into documents, with some space after each comma and colon."""
+    commas, colons = constant(b"," + space).only(tokens.follow_commas()), constant(b":" + space)
+    strings = joined([commas, tokens.slices, colons.only(tokens.is_key)], len(tokens.firsts))
+    return runs_of(strings, np.bincount(tokens.documents, minlength=n_documents))

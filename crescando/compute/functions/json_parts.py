@@ -93,10 +93,16 @@ def has_keys(combine: np.ufunc, value: Value, wanted: Value) -> Incomplete | Non
     return documents.result(Value(DataType.BOOL, combine.reduce(found)))
 
 
-def containing(value: Value, pattern: Value) -> Incomplete | None:
-    """Compute ``jsonb_contains`` for a constant object or array."""
-    if is_small(value) or not has_kernels() or (written := constant_of(pattern)) is None:
+def containing(container: Value, pattern: Value) -> Incomplete | None:
+    """Compute ``jsonb_contains``, if one argument is a constant object or array."""
+    if is_small(container, pattern) or not has_kernels():
         return None
+    if (written := constant_of(pattern)) is not None:
+        return _tested(_include, container, written)
+    return None if (written := constant_of(container)) is None else _tested(_are_within, pattern, written)
+
+
+def _tested(test: Callable[[Slices, Any, Slices], Mask], value: Value, written: str) -> Incomplete | None:
     try:
         tree = json.tree_of(written) if len(written) <= _PATTERN_BYTES_MAX else None
     except DataError:
@@ -106,7 +112,9 @@ def containing(value: Value, pattern: Value) -> Incomplete | None:
     documents = Documents(value)
     documents.check_normal()
     documents.decline(documents.slices.lengths > _CONTAINER_BYTES_MAX)
-    return documents.result(Value(DataType.BOOL, _include(documents.slices, tree, documents.outlines)))
+    if test is _are_within:  # Only at the top level does an array contain a scalar.
+        documents.decline((documents.openers != ord("{")) & (documents.openers != ord("[")))
+    return documents.result(Value(DataType.BOOL, test(documents.slices, tree, documents.outlines)))
 
 
 def _include(parts: Slices, pattern: Any, outlines: Slices | None = None) -> Mask:
@@ -129,3 +137,22 @@ def _include(parts: Slices, pattern: Any, outlines: Slices | None = None) -> Mas
         for wanted in pattern:
             found &= run_sums(_include(elements, wanted), counts) > 0
     return found
+
+
+def _are_within(parts: Slices, container: Any, outlines: Slices | None = None) -> Mask:
+    """Return which values in the text form of ``jsonb`` a tree contains."""
+    if not isinstance(container, dict | list):
+        return _include(parts, container)
+    if not (found := _include(parts, type(container)())).any():
+        return found
+    parts = parts._replace(lengths=np.where(found, parts.lengths, DECLINED))
+    outlines = parsed(parts) if outlines is None else outlines
+    counts, _, elements = members_of(parts, outlines)
+    if isinstance(container, dict):
+        for key, each in container.items():
+            counts = counts - _are_within(member_of(parts, outlines, key), each)
+    elif container:
+        counts = counts - run_sums(
+            np.logical_or.reduce([_are_within(elements, x) for x in container]), counts
+        )
+    return found & (counts == 0)

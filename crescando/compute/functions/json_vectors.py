@@ -11,15 +11,15 @@ import numpy as np
 
 from crescando.compute import kernels
 from crescando.compute.columns.string_heap import StringArray, offsets_of
-from crescando.compute.expressions.joining import ByteSet, escape_positions, run_sums
-from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices, numbers_in
+from crescando.compute.expressions.joining import ByteSet, escape_positions, run_sums, value_of
+from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.compute.expressions.values import Value, interned
 from crescando.compute.functions.json_normalizing import are_normal, normal_forms
 from crescando.compute.functions.json_outlines import are_valid, outlines_of, parsed
 from crescando.compute.functions.vectors import cached, constant_of
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64, Mask
-from crescando.compute.kernels.documents import DECLINED, MARK_BYTES, MISSING
+from crescando.compute.kernels.documents import DECLINED, MARK_BYTES
 from crescando.compute.kernels.strings import gather_slices
 from crescando.schema import DataType
 
@@ -63,6 +63,7 @@ class Documents:
     """
 
     def __init__(self, value: Value) -> None:
+        value = value.listed()
         self.slices, self._index = distinct_slices(value)
         self.openers = self.slices.bytes_at(0)
         codes = np.empty(len(self.openers), np.int64)
@@ -82,7 +83,12 @@ class Documents:
 
     def check_normal(self) -> None:
         """Decline the documents that are not known to have the text form of ``jsonb``."""
-        self.decline(~cached("jsonb form", _normal_flags, [self._distinct], DataType.BOOL).data)
+        self.decline(~cached("jsonb form", self._normal_flags, [self._distinct], DataType.BOOL).data)
+
+    def _normal_flags(self, values: Sequence[Value]) -> Value:
+        codes = values[0].data
+        is_valid = self.outlines.lengths[self._distinct.data.searchsorted(codes)] != DECLINED
+        return Value(DataType.BOOL, are_normal(Slices(*values[0].get_dictionary().slices(codes)), is_valid))
 
     def decline(self, where: Mask) -> None:
         self.slices.lengths[where] = DECLINED
@@ -92,8 +98,8 @@ class Documents:
         return Incomplete(value.take(self._index), (self.slices.lengths == DECLINED)[self._index])
 
     def strings(self) -> Incomplete:
-        dictionary, codes = interned(copied(self.slices), DataType.STRING)
-        return self.result(Value(DataType.STRING, codes, self.slices.lengths >= 0, None, dictionary))
+        found = value_of(copied(self.slices), DataType.STRING)
+        return self.result(found.masked(self.slices.lengths >= 0, None))
 
 
 def member_of(documents: Slices, outlines: Slices, key: str | None, position: int | None = None) -> Slices:
@@ -101,10 +107,6 @@ def member_of(documents: Slices, outlines: Slices, key: str | None, position: in
     name = np.frombuffer(_NO_KEY if key is None else key.encode(), np.uint8)
     index = _NO_INDEX if position is None else position
     return Slices(documents.heap, *kernels.compiled("documents").members(*documents, *outlines, name, index))
-
-
-def _normal_flags(values: Sequence[Value]) -> Value:
-    return Value(DataType.BOOL, are_normal(Slices(*values[0].get_dictionary().slices(values[0].data))))
 
 
 def unquoted(parts: Slices, *, is_jsonb: bool) -> Slices:
@@ -182,17 +184,6 @@ def extracted(
     """Return the member that a key, index or path selects."""
     documents = _members(value, selector, as_text=as_text, is_jsonb=is_jsonb)
     return None if documents is None else documents.strings()
-
-
-def extracted_numbers(kind: DataType, value: Value, selector: Value, *, as_text: bool) -> Incomplete | None:
-    """Cast the selected members that are plain numbers or NULL. Those are alike in both types of JSON."""
-    if (documents := _members(value, selector, as_text=as_text, is_jsonb=False)) is None:
-        return None
-    is_present = documents.slices.lengths != MISSING
-    found, is_declined = numbers_in(kind, documents.slices)
-    documents.decline(is_declined & is_present)
-    found.valid = None if is_present.all() else is_present
-    return documents.result(found)
 
 
 def has_key(value: Value, key: Value) -> Incomplete | None:

@@ -10,7 +10,12 @@ from crescando.catalog.datatypes import vardecimal
 from crescando.catalog.datatypes.formats import PLAIN, Formats
 from crescando.catalog.datatypes.registry import DataError
 from crescando.catalog.datatypes.vardecimal import UNROUNDED, rescaled
+from crescando.compute.expressions.slices import Incomplete
+from crescando.compute.expressions.values import Value
+from crescando.compute.functions import number_layouts
 from crescando.compute.functions.registry import define
+from crescando.compute.functions.vectors import with_constants
+from crescando.schema import DIGITS_MAX
 
 PATTERN_LENGTH_MAX = 1_000
 
@@ -151,7 +156,24 @@ def _no_exponent(pattern: _Pattern) -> str:
     return f" {'#' * pattern.n_whole}.{'#' * (pattern.n_fraction + 4)}"
 
 
-@define("formatting", "numeric_to_char", "to_char: numeric text -> text")
+def _plain_pattern(layout: str, formats: Formats) -> _Pattern | None:
+    """Return a valid pattern in which the places of the digits do not depend on their values."""
+    try:
+        pattern = _parsed(layout, formats)
+    except DataError:
+        return None
+    is_plain = pattern.keys.isdisjoint(("RN", "EEEE", "TH", "V")) and pattern.n_fraction < DIGITS_MAX
+    literals = layout + pattern.point + pattern.separator + pattern.currency
+    return pattern if is_plain and pattern.places and set(literals).isdisjoint(number_layouts.MARKS) else None
+
+
+@with_constants
+def _all_to_char(x: Value, layout: str, formats: Formats = PLAIN) -> Value | None:
+    pattern = _plain_pattern(layout, formats)
+    return pattern and number_layouts.formatted(x, pattern.n_fraction, partial(_written, pattern))
+
+
+@define("formatting", "numeric_to_char", "to_char: numeric text -> text", vector=_all_to_char)
 def _numeric_to_char(x: Decimal, layout: str, *, formats: Formats = PLAIN) -> str:
     """Formats a number."""
     pattern = _parsed(layout, formats)
@@ -177,14 +199,14 @@ def _float_to_char(n_reliable: int, x: float, written: str, *, formats: Formats 
     return _written(pattern._replace(n_fraction=places), special or f"{x:.{places}f}")
 
 
-@define("formatting", "int4_to_char", "to_char: int4 text -> text")
+@define("formatting", "int4_to_char", "to_char: int4 text -> text", vector=_all_to_char)
 def _integer_to_char(n: int, written: str, *, formats: Formats = PLAIN) -> str:
     if "EEEE" in _parsed(written, formats).keys:
         return _float_to_char(15, float(n), written, formats=formats)
     return _numeric_to_char(Decimal(n), written, formats=formats)
 
 
-define("formatting", "int8_to_char", "to_char: int8 text -> text")(
+define("formatting", "int8_to_char", "to_char: int8 text -> text", vector=_all_to_char)(
     lambda n, s, **options: _numeric_to_char(Decimal(n), s, **options)
 )
 define("formatting", "float8_to_char", "to_char: float8 text -> text")(partial(_float_to_char, 15))
@@ -197,6 +219,7 @@ class _Reader:
     def __init__(self, string: str, pattern: _Pattern) -> None:
         self._string, self._pattern, self._at = string, pattern, 0
         self._sign = self._digits = ""
+        self._offsets: list[int] = []
 
     def _take(self, characters: str) -> str:
         found = self._string[self._at : self._at + 1]
@@ -220,11 +243,20 @@ class _Reader:
         if found and point and len(fraction) == self._pattern.n_fraction:
             return
         self._digits += found
+        self._offsets += [self._at - 1] * found.isdigit()
         may_follow = "S" in keys if found else not keys.isdisjoint(_SIGNS[1:])
         if may_follow and not self._sign and self._digits.strip("."):
             self._sign = self._take("+-")
             found += self._sign
         self._at += not found
+
+    def reading(self) -> number_layouts.Reading | None:
+        """Return where the digits of the number are, or None if the string has none."""
+        try:
+            scale = vardecimal.scale_of(self.number())
+        except DataError:
+            return None
+        return number_layouts.Reading(self._offsets, scale, self._sign in ("-", "<"))
 
     def number(self) -> Decimal:
         keys = self._pattern.keys
@@ -242,7 +274,14 @@ class _Reader:
         return vardecimal.parse(self._sign.replace("<", "-") + self._digits)
 
 
-@define("formatting", "to_number", "to_number: text text -> numeric")
+@with_constants
+def _all_to_number(s: Value, layout: str, formats: Formats = PLAIN) -> Incomplete | None:
+    if (pattern := _plain_pattern(layout, formats)) is None:
+        return None
+    return number_layouts.parsed(s, pattern.n_whole, lambda shape: _Reader(shape, pattern).reading())
+
+
+@define("formatting", "to_number", "to_number: text text -> numeric", vector=_all_to_number)
 def _to_number(s: str, layout: str, *, formats: Formats = PLAIN) -> Decimal | None:
     """Reads a formatted number."""
     if not layout:

@@ -15,6 +15,7 @@ from crescando.catalog.datatypes.array_literals import split_array
 from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.joining import constant, rows_of
 from crescando.compute.expressions.slices import Incomplete, Slices
+from crescando.compute.expressions.unhashed import unlisted
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import json_building, record_vectors
 from crescando.compute.functions.json_builders import as_json
@@ -63,6 +64,7 @@ def _field_parts(shape: Shape, strings: Value) -> list[Slices] | None:
     if not is_known.any():
         return [constant(b"null")]
     if shape == "bool":
+        strings = unlisted(strings)
         is_true = strings.data == strings.get_dictionary().find("t")
         parts = [constant(b"true").only(is_true), constant(b"false").only(~is_true)]
     elif isinstance(shape, str):

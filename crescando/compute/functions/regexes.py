@@ -14,6 +14,7 @@ import numpy as np
 from crescando.catalog.datatypes.array_literals import join_array
 from crescando.catalog.datatypes.arrays import array_type
 from crescando.catalog.datatypes.registry import DataError
+from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.joining import joined, strings_of, value_of
 from crescando.compute.expressions.slices import Slices
 from crescando.compute.expressions.values import Value, distinct_codes
@@ -119,10 +120,14 @@ def _like(string: str, pattern: str, flags: str = "", *, collation: str = "") ->
     return any(_Search(string, pattern, flags, collation))
 
 
-def _first_matches(
-    build: Callable[[list[Slices]], Value], string: Value, pattern: Value, *others: Value, collation: str = ""
+def _on_matches(
+    compute: Callable[[CompiledPattern, StringArray], Value | None],
+    string: Value,
+    pattern: Value,
+    *others: Value,
+    collation: str = "",
 ) -> Computed | None:
-    """Compute a function of the first match and its groups, if it has no further arguments."""
+    """Compute a function of the matches of a constant pattern, if it has no further arguments."""
     from crescando.compute.regex.program import compiled
 
     if others or len(string.data) < columns.ROWS_MIN or (source := constant_of(pattern)) is None:
@@ -136,7 +141,32 @@ def _first_matches(
     strings, index = strings_of(string)
     if strings.lengths.max() > min(program.bytes_max, _SHORT * _SHORT // (program.n_groups + 1)):
         return None
-    return build(columns.first_matches(program, strings)).take(index)
+    return None if (found := compute(program, strings)) is None else found.take(index)
+
+
+def _on_first_matches(build: Callable[[list[Slices]], Value]) -> Callable[..., Computed | None]:
+    return partial(_on_matches, lambda program, strings: build(columns.first_matches(program, strings)))
+
+
+def _can_repeat(program: CompiledPattern, strings: StringArray) -> bool:
+    return columns.can_repeat(program) and max(strings.lengths.max(), program.size) <= _SHORT
+
+
+def _counts(program: CompiledPattern, strings: StringArray) -> Value | None:
+    return Value(DataType.INT64, columns.counts(program, strings)) if _can_repeat(program, strings) else None
+
+
+def _fields(program: CompiledPattern, strings: StringArray) -> Value | None:
+    if not _can_repeat(program, strings):
+        return None
+    fields, counts = columns.fields(program, strings)
+    return packed(value_of(fields, DataType.STRING), counts, array_type(DataType.STRING))
+
+
+def _positions(program: CompiledPattern, strings: StringArray) -> Value:
+    match = columns.first_matches(program, strings)[0]
+    before = joined([Slices(strings.heap, strings.starts, match.starts - strings.starts)], len(strings))
+    return Value(DataType.INT64, (before.char_lengths() + 1) * (match.lengths >= 0))
 
 
 def _strings(parts: Slices) -> Value:
@@ -155,13 +185,17 @@ def _arrays(matches: list[Slices]) -> Value:
     return found
 
 
-@_define("regexp_count", "regexp_count: text text int4? text? -> int4")
+@_define("regexp_count", "regexp_count: text text int4? text? -> int4", vector=partial(_on_matches, _counts))
 def _count(string: str, pattern: str, start: int = 1, flags: str = "", *, collation: str = "") -> int:
     """The number of matches."""
     return sum(1 for _ in _Search(string, pattern, flags, collation, start))
 
 
-@_define("regexp_instr", "regexp_instr: text text int4? int4? int4? text? int4? -> int4")
+@_define(
+    "regexp_instr",
+    "regexp_instr: text text int4? int4? int4? text? int4? -> int4",
+    vector=partial(_on_matches, _positions),
+)
 def _position(
     string: str,
     pattern: str,
@@ -182,7 +216,7 @@ def _position(
 @_define(
     "regexp_substr",
     "regexp_substr: text text int4? int4? text? int4? -> text",
-    vector=partial(_first_matches, lambda matches: _strings(matches[0])),
+    vector=_on_first_matches(lambda matches: _strings(matches[0])),
 )
 def _part(
     string: str,
@@ -202,7 +236,7 @@ def _part(
 @_define(
     "regexp_substring",
     "substring: text text text? -> text",
-    vector=partial(_first_matches, lambda matches: _strings(matches[:2][-1])),
+    vector=_on_first_matches(lambda matches: _strings(matches[:2][-1])),
 )
 def _substring(string: str, pattern: str, escape: str | None = None, *, collation: str = "") -> str | None:
     """The first group, or else the match. With an escape character, the pattern is that of `SIMILAR TO`."""
@@ -278,7 +312,7 @@ def _replace(string: str, pattern: str, replacement: str, *options: Any, collati
     return "".join(parts)
 
 
-@_define("regexp_match", "regexp_match: text text text? -> _text", vector=partial(_first_matches, _arrays))
+@_define("regexp_match", "regexp_match: text text text? -> _text", vector=_on_first_matches(_arrays))
 def _match(string: str, pattern: str, flags: str = "", *, collation: str = "") -> list[str | None] | None:
     """The groups of the first match, or else the match. `regexp_matches` returns these as rows."""
     search = _Search(string, pattern, flags, collation)
@@ -297,7 +331,11 @@ def _matches(string: str, pattern: str, flags: str = "", *, collation: str = "")
     return rows
 
 
-@_define("regexp_split_to_array", "regexp_split_to_array: text text text? -> _text")
+@_define(
+    "regexp_split_to_array",
+    "regexp_split_to_array: text text text? -> _text",
+    vector=partial(_on_matches, _fields),
+)
 def _split(string: str, pattern: str, flags: str = "", *, collation: str = "") -> list[str]:
     """The parts between the matches. `regexp_split_to_table` returns them as rows."""
     search, parts, at = _Search(string, pattern, flags, collation), [], 0

@@ -11,12 +11,10 @@ from typing import Any
 
 import numpy as np
 
-from crescando.compute.columns.dictionary import Dictionary
-from crescando.compute.columns.sort_keys import I64
 from crescando.compute.expressions import case, string_parts, strings
 from crescando.compute.expressions.patterns import like_matcher
 from crescando.compute.expressions.slices import Incomplete, Slices
-from crescando.compute.expressions.values import Errors, Value
+from crescando.compute.expressions.values import Value
 from crescando.compute.functions import byte_vectors
 from crescando.compute.functions.registry import Function, register, takes
 from crescando.compute.functions.vectors import Computed, constant_of, is_small, with_constants
@@ -26,10 +24,6 @@ from crescando.schema import DataType
 BOOL, BYTES, INTEGER, STRING = DataType.BOOL, DataType.BYTES, DataType.INT32, DataType.STRING
 
 _matcher = lru_cache(maxsize=64)(like_matcher)
-
-
-def _encoded(dictionary: Dictionary, codes: I64, error: Errors | None = None) -> Computed:
-    return codes, error, dictionary
 
 
 def _like(string: str, pattern: str, escape: str = "", *, ignore_case: bool = False) -> bool | Cause:
@@ -62,12 +56,6 @@ def _ilike_columns(string: Value, pattern: Value, escape: Value | None = None) -
     (constant,) = pattern.get_dictionary().decode(pattern.data)
     found = strings.like_by_automaton(string.get_dictionary(), string.data, constant, ignore_case=True)
     return None if found is None else (found, None)
-
-
-def _concat_columns(left: Value, right: Value) -> Computed:
-    return _encoded(
-        *strings.concatenate_strings(left.get_dictionary(), left.data, right.get_dictionary(), right.data)
-    )
 
 
 def _substr(string: str, start: int, count: int | None = None) -> str | Cause:
@@ -140,7 +128,7 @@ def _split_part(string: str, delimiter: str, n: int) -> str | Cause:
 def _case_mapping(name: str, description: str, scalar: Callable[[str], str]) -> Function:
     return Function(
         name, "s", description, takes(STRING, returns=STRING), scalar, postgres=(name,), can_fail=False,
-        vector=lambda s: _encoded(*strings.change_case(s.dictionary, s.data, upper=name == "upper")),
+        vector=partial(strings.change_case, upper=name == "upper"),
     )  # fmt: skip
 
 
@@ -301,7 +289,7 @@ register(
         takes(STRING, STRING, returns=STRING) + takes(BYTES, BYTES, returns=BYTES),
         lambda s, t: s + t if len(s) + len(t) <= STRING_LENGTH_MAX else Cause.OVERFLOW,
         names=(), size=lambda s, t: s + t, duckdb="({} || {})", expects="two strings or two bytes values",
-        vector=_concat_columns,
+        vector=strings.concatenate_strings,
     ),
     Function(
         "like", "s, t[, u]", "`s LIKE t ESCAPE u`", takes(STRING, STRING, STRING, returns=BOOL, optional=1),

@@ -13,19 +13,20 @@ from crescando.compute import guard
 from crescando.compute.columns.dictionary import Dictionary
 from crescando.compute.columns.dtypes import PHYSICAL
 from crescando.compute.columns.sort_keys import I64, Mask
+from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.casts import convert
 from crescando.compute.expressions.distinct import stable_order
 from crescando.compute.expressions.intervals import Spans
+from crescando.compute.expressions.joining import chained, value_of
 from crescando.compute.expressions.slices import Incomplete
 from crescando.compute.expressions.ties import COSTLY_KEYS
+from crescando.compute.expressions.unhashed import unlisted
 from crescando.compute.expressions.values import (
     Errors,
     Value,
     as_integers,
     broadcast_array,
-    concatenate,
     distinct_codes,
-    new_dictionary,
 )
 from crescando.compute.expressions.work import BYTES_PER_CALL, CALLS_PER_CHECK, WORK
 from crescando.compute.functions import cache
@@ -68,10 +69,10 @@ def cached(
 
     `key` and the types must identify the function.
     """
-    if Spans in map(type, values):  # They have no dictionary yet, and a new one would have no results.
-        return compute(values)
-    n_rows = max(len(each.data) for each in values)
-    encoded = [n for n, each in enumerate(values) if each.type.is_textual and len(each.data) == n_rows]
+    if key not in COSTLY_KEYS and any(type(each) is not Value and each.size > 1 for each in values):
+        return compute(values)  # Such a value has no dictionary yet, and a new one would have no results.
+    n_rows = max(each.size for each in values)
+    encoded = [n for n, each in enumerate(values) if each.type.is_textual and each.size == n_rows]
     if n_rows < cache.ROWS_MIN or not encoded:
         return compute(values)
     varying = [n for n, each in enumerate(values) if not _is_uniform(each)] or encoded[:1]
@@ -116,13 +117,23 @@ def _computed(function: Function, kind: DataType, values: Sequence[Value]) -> Va
         values = [
             convert(x, to) if to is DataType.FLOAT64 else x for x, to in zip(values, wanted, strict=True)
         ]
-    found: Computed | None = None if function.vector is None else function.vector(*values)
-    if found is None and function.vector is not None:
-        found = _by_constants(partial(_computed, function, kind), values)
+    found = None if function.vector is None else _vectorised(function, kind, values)
     if found is None or isinstance(found, Incomplete):
         scalar = function.on_values([value.type for value in values])
         return completed(found, scalar, values, kind, accepts_null=function.accepts_null)
-    return found if isinstance(found, Value) else Value(kind, found[0], None, *found[1:])
+    return found
+
+
+def _vectorised(function: Function, kind: DataType, values: Sequence[Value]) -> Value | Incomplete | None:
+    assert function.vector is not None
+    # Only the generic functions and plug-ins may compare the codes of their arguments.
+    reads_lists = not (function.is_generic or is_plugin(function.operator))
+    found: Computed | None = function.vector(*[x.listed() if reads_lists else x for x in values])
+    if found is None:
+        return _by_constants(partial(_computed, function, kind), values)
+    if isinstance(found, Incomplete):
+        return found._replace(value=unlisted(found.value))
+    return unlisted(found if isinstance(found, Value) else Value(kind, found[0], None, *found[1:]))
 
 
 def _by_constants(compute: Callable[[Sequence[Value]], Value], values: Sequence[Value]) -> Value | None:
@@ -148,7 +159,7 @@ def _by_constants(compute: Callable[[Sequence[Value]], Value], values: Sequence[
         parts.append(compute(own))
     places = np.empty(n_rows, np.int64)
     places[order] = np.arange(n_rows)
-    return concatenate(parts, sizes.tolist()).take(places)
+    return chained(parts, sizes.tolist()).take(places)
 
 
 def completed(
@@ -185,22 +196,23 @@ def completed_by(
     others = compute(arguments)
     index = np.arange(n_rows)
     index[rows] = n_rows + np.arange(len(rows))
-    return concatenate([found.value, others], [n_rows, len(rows)]).take(index)
+    return chained([found.value, others], [n_rows, len(rows)]).take(index)
 
 
 def _row_count(values: Sequence[Value]) -> int:
-    return max(len(x) for each in values for x in (each.data, each.valid, each.error) if x is not None)
+    masks = [len(x) for each in values for x in (each.valid, each.error) if x is not None]
+    return max(masks + [each.size for each in values])
 
 
 def aligned(*values: Value) -> list[Value]:
     """Return arguments at one length, without their errors, which the evaluator adds to the result."""
     n_rows = _row_count(values)
-    return [Value(x.type, x.data, x.valid, None, x.dictionary).broadcast(n_rows) for x in values]
+    return [each.masked(each.valid, None).broadcast(n_rows) for each in values]
 
 
 def is_small(*values: Value) -> bool:
     """Return whether a scalar function of strings or arrays ends before its vectorised form has started."""
-    if max(len(each.data) for each in values) > _SMALL_ROWS:
+    if max(each.size for each in values) > _SMALL_ROWS:
         return False
     return all(x.dictionary is None or x.dictionary.bytes_of(x.data) <= _SMALL_BYTES for x in values)
 
@@ -217,10 +229,10 @@ def constant_of(value: Value) -> Any:
 def with_constants(vector: Callable[..., Computed | None]) -> Callable[..., Computed | None]:
     """Adapt a vectorised function whose arguments after the first are Python values."""
 
-    def adapted(string: Value, *others: Value) -> Computed | None:
+    def adapted(string: Value, *others: Value, **options: Any) -> Computed | None:
         if is_small(string) or None in (constants := list(map(constant_of, others))):
             return None
-        return vector(string, *constants)
+        return vector(string, *constants, **options)
 
     return adapted
 
@@ -229,6 +241,7 @@ def map_distinct(
     function: Callable[..., Any], values: Sequence[Value], kind: DataType, *, accepts_null: bool = False
 ) -> Value:
     """Call a function of stored values once per distinct combination of arguments."""
+    values = list(map(unlisted, values))
     known = [value.known() for value in values]
     (n_rows,) = np.broadcast_shapes(*{x.shape for x in known}, *{value.data.shape for value in values})
     index, n_distinct = np.zeros(n_rows, np.int64), min(n_rows, 1)
@@ -291,9 +304,9 @@ def from_results(results: list[Any], kind: DataType) -> Value:
     if valid is not None or causes is not None:
         blank = kind.descriptor.stored()
         results = [blank if each is None or type(each) is Cause else each for each in results]
-    dictionary = new_dictionary(kind) if kind.is_textual else None
-    data = np.array(results, PHYSICAL[kind]) if dictionary is None else dictionary.intern(results)
-    return Value(kind, data, valid, causes, dictionary)
+    if kind.is_textual:
+        return value_of(StringArray.of(results), kind).masked(valid, causes)
+    return Value(kind, np.array(results, PHYSICAL[kind]), valid, causes)
 
 
 def _codes(value: Value, is_known: Mask) -> tuple[I64, int]:

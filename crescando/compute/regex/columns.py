@@ -13,11 +13,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.compute.columns.dictionary import Dictionary
-from crescando.compute.columns.sort_keys import Mask
+from crescando.compute.columns.sort_keys import I64, Mask
 from crescando.compute.columns.string_heap import StringArray
+from crescando.compute.expressions.arrow_strings import from_arrow, to_arrow
 from crescando.compute.expressions.patterns import Automata
 from crescando.compute.expressions.slices import Slices
-from crescando.compute.expressions.work import WORK
 from crescando.compute.kernels.base import U32
 
 if TYPE_CHECKING:
@@ -25,17 +25,6 @@ if TYPE_CHECKING:
 
 ROWS_MIN = 16
 """Arrow compiles the pattern in every call, which fewer strings do not repay."""
-
-_BYTES_PER_CALL = 1_024
-"""RE2 reads about this much in the time of one call of a Python function."""
-
-
-def _arrow(strings: StringArray) -> Any:
-    import pyarrow as pa
-
-    WORK.calls += len(strings.heap) // _BYTES_PER_CALL
-    buffers = [None, pa.py_buffer(strings.offsets.astype(np.int64)), pa.py_buffer(strings.heap)]
-    return pa.Array.from_buffers(pa.large_string(), len(strings), buffers)
 
 
 def can_replace(program: CompiledPattern, *, is_global: bool) -> bool:
@@ -50,10 +39,29 @@ def replaced(
     import pyarrow.compute as pc
 
     n_max = None if is_global or program.matches_once else 1
-    found = pc.replace_substring_regex(_arrow(strings), program.source, replacement, max_replacements=n_max)
-    _, offsets, heap = found.buffers()
-    ends = np.frombuffer(offsets, np.int64, len(strings) + 1).copy()
-    return StringArray(np.frombuffer(heap or b"", np.uint8, ends[-1]).copy(), ends)
+    found = pc.replace_substring_regex(to_arrow(strings), program.source, replacement, max_replacements=n_max)
+    return from_arrow(found)
+
+
+def can_repeat(program: CompiledPattern) -> bool:
+    """Return whether `counts` and `fields` are exact. Arrow continues a search without its context."""
+    return program.is_unambiguous and not program.has_constraints and not program.test("")
+
+
+def counts(program: CompiledPattern, strings: StringArray) -> I64:
+    """Return the number of matches in each string."""
+    import pyarrow.compute as pc
+
+    found: I64 = pc.count_substring_regex(to_arrow(strings), program.source).to_numpy()
+    return found
+
+
+def fields(program: CompiledPattern, strings: StringArray) -> tuple[StringArray, I64]:
+    """Return the parts between the matches, and their number in each string."""
+    import pyarrow.compute as pc
+
+    lists = pc.split_pattern_regex(to_arrow(strings), program.source)
+    return from_arrow(lists.values), np.diff(lists.offsets.to_numpy()).astype(np.int64)
 
 
 def first_matches(program: CompiledPattern, strings: StringArray) -> list[Slices]:
@@ -66,7 +74,7 @@ def first_matches(program: CompiledPattern, strings: StringArray) -> list[Slices
     numbers = count(1)
     named = re.sub(r"\((?!\?)", lambda _: f"(?P<g{next(numbers)}>", program.source)
     found, starts = [], strings.starts
-    for spans in pc.extract_regex_span(_arrow(strings), f"(?P<g0>{named})").flatten():
+    for spans in pc.extract_regex_span(to_arrow(strings), f"(?P<g0>{named})").flatten():
         offsets, lengths = (pc.list_element(spans, n).fill_null(-1).to_numpy() for n in (0, 1))
         found.append(Slices(strings.heap, starts + offsets.clip(0), lengths))
     return found
@@ -78,7 +86,7 @@ def matching(program: CompiledPattern, dictionary: Dictionary, codes: NDArray[An
         return np.fromiter(map(program.test, dictionary.decode(codes)), np.bool_, len(codes))
     import pyarrow.compute as pc
 
-    array = _arrow(dictionary.take(codes))
+    array = to_arrow(dictionary.take(codes))
     bits = np.frombuffer(pc.match_substring_regex(array, program.source).buffers()[1], np.uint8)
     return np.unpackbits(bits, count=len(codes), bitorder="little").view(np.bool_)
 

@@ -1,6 +1,7 @@
 """The vectorised form of a function returns what its scalar form does, errors included."""
 
 import json
+from decimal import Decimal
 from random import Random
 from unittest.mock import patch
 
@@ -77,6 +78,27 @@ def path(rng):
     return rng.choices([*KEYS[:3] * 4, *KEYS, None, '"'], k=rng.choice([0, 1, 1, 1, 2, 3]))
 
 
+def integers(n_bits):
+    bound = 1 << n_bits - 1
+    return f"int{max(n_bits // 8, 4)}", lambda rng: rng.randrange(-bound, bound) >> rng.randrange(n_bits)
+
+
+def numeric(rng):
+    return Decimal(rng.randrange(-(10**9), 10**9) >> rng.randrange(32)).scaleb(-rng.randrange(5))
+
+
+def formatted_number(rng):
+    if rng.random() < 0.2:
+        return "".join(rng.choices("0123456789 ,.-+<$a", k=rng.randrange(8)))
+    return format(numeric(rng), rng.choice(["f", ",f", "+.2f", "12,.2f"]))
+
+
+def real(rng):
+    edges = 0.0, -0.0, 1e-4, 1e10, 9999999999.999998, 1e15, 5e-324, float("inf")
+    number = rng.uniform(-9, 9) * 10.0 ** rng.randint(-6, 12)
+    return rng.choice([number, number, round(number, 2), float(round(number)), rng.choice(edges)])
+
+
 def one_of(kind, *values):
     return kind, lambda rng: rng.choice(values)
 
@@ -91,6 +113,23 @@ PATTERN = one_of(
 )
 INSTANT = "timestamptz", lambda rng: rng.randrange(-(10**15), 4 * 10**15)
 ZONE = one_of("text", *map(definition, ["UTC", "Europe/Berlin", "America/St_Johns"]), "invalid")
+STRINGS = (
+    "_text",
+    lambda rng: [rng.choice([*[text(rng)] * 9, None]) for _ in range(rng.choice([0, 2, 4, 6, 3]))],
+)
+NUMERIC, FLOAT = ("numeric", numeric), ("float8", real)
+LAYOUT = one_of(
+    "text",
+    "999G990D00",
+    "FM9,999,999.999",
+    "S0000",
+    "9999999999PR",
+    "L99.9MI",
+    'FM"é"0.09',
+    ".99",
+    "99th",
+    "",
+)
 
 CALLS = {
     **dict.fromkeys(["jsonb_contains", "jsonb_concat"], (DOCUMENT, DOCUMENT)),
@@ -124,6 +163,25 @@ CALLS = {
     "inet_same_family": (INET, INET),
     "int8pl_inet": (OFFSET, INET),
     "inet_set_masklen": (INET, SMALL),
+    **dict.fromkeys(["json_strip_nulls", "jsonb_strip_nulls", "jsonb_pretty"], (DOCUMENT,)),
+    **dict.fromkeys(["json_object", "jsonb_object"], (STRINGS,)),
+    "jsonb_contained": (DOCUMENT, DOCUMENT),
+    **dict.fromkeys(["regexp_count", "regexp_instr", "regexp_split_to_array"], (TEXT, PATTERN)),
+    **dict.fromkeys(["lower", "upper", "initcap", "md5"], (TEXT,)),
+    **dict.fromkeys(["concat", "trim", "ltrim", "rtrim", "strpos"], (TEXT, TEXT)),
+    "like": (TEXT, one_of("text", "a", "", "a%", "%b", "_b%a")),
+    "concat_ws": (TEXT, TEXT, TEXT),
+    "format": (one_of("text", "%s", "é%s: %s!", "%s%%s", "%s%s%s", "%L"), TEXT, TEXT),
+    "crc32c": (BYTES,),
+    **dict.fromkeys(["to_hex32", "to_oct32", "to_bin32"], (integers(32),)),
+    **dict.fromkeys(["to_hex64", "to_oct64", "to_bin64"], (integers(64),)),
+    **dict.fromkeys(["float8out", "erf", "erfc"], (FLOAT,)),
+    "float4out": (("float4", lambda rng: float(np.float32(rng.uniform(-9, 9) * 10 ** rng.randint(-7, 8)))),),
+    **dict.fromkeys(["gamma", "lgamma"], (("float8", lambda rng: rng.uniform(-9, 150)),)),
+    "numeric_to_char": (NUMERIC, LAYOUT),
+    "int4_to_char": (integers(32), LAYOUT),
+    "to_number": (("text", formatted_number), LAYOUT),
+    "make_interval": (integers(16), SMALL, SMALL, SMALL, SMALL, SMALL, one_of("float8", 2.5, -5e-7, 1e300)),
     "to_local": (INSTANT, ZONE),
     "truncate_instant": (one_of("text", "day", "hour"), INSTANT, ZONE),
 }
@@ -152,7 +210,7 @@ def outcomes(value, arguments, accepts_null):
 def first_difference(operator, n_draws, n_rows=N_ROWS):
     """Compare the forms with constants and with columns as the further arguments; count the scalar calls."""
     function, rng, n_calls = FUNCTIONS[operator], Random(operator), []
-    subject = 1 if operator == "truncate_instant" else 0
+    subject = 1 if operator in ("truncate_instant", "format") else 0
     for draw in range(n_draws):
         lists = []
         for position, (_, generate) in enumerate(CALLS[operator]):

@@ -2,7 +2,7 @@
 
 These are sums of long decimals or extreme floats, and ``sum(DISTINCT ...)``. Distinct sums usually undo the
 duplicates of a one-to-many join, and come in pairs that share an expensive hash. The extremes of computed
-strings take the same path, so that only those of a tile exist at a time.
+strings, intervals and long decimals take the same path, so that only those of a tile exist at a time.
 
 Benchmark for the threshold: ``bench-functions``.
 """

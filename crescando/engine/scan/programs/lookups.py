@@ -219,8 +219,8 @@ class MemoLookup:
 
     def _fill(self, scan: ProgramScan) -> None:
         memo: Memo = scan.binding.products[self]
-        if memo.writer.setdefault(None, scan) is not scan:
-            return  # The scan will ask again.
+        if self.numbers_results and memo.writer.setdefault(None, scan) is not scan:
+            return  # The scan will ask again. Other entries are the same whichever thread fills them.
         try:
             indices = scan.registers()[1]
             found = memo.entries[indices]
@@ -236,7 +236,8 @@ class MemoLookup:
                 self._store(scan.binding, memo, wanted, len(missing))
                 scan.count_evaluated(len(wanted))
         finally:
-            del memo.writer[None]
+            if self.numbers_results:
+                del memo.writer[None]
 
     def _check_density(self, missing: I64, n_rows: int) -> None:
         """Give up the memos of a column of documents if the scan skips most of them.

@@ -26,7 +26,7 @@ _AHEAD_MIN = 1 << 6
 
 
 class Memo:
-    """The entries of one expression. One thread may add some while others read."""
+    """The entries of one expression. Only the `writer` adds strings or numbers, while others read."""
 
     def __init__(self, size: int, width: int, kind: DataType) -> None:
         self.entries = np.zeros(size, np.int32 if width == 4 else np.int64)

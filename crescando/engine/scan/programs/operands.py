@@ -123,6 +123,12 @@ class OperandEmitter:
             found = self._computed(term) or self._float(term) or self._memo(term)
         return found or self._call(term, None)
 
+    def validity(self, term: Term) -> Linear:
+        """Return the mask of the rows on which an expression is not NULL, without keeping any strings."""
+        if isinstance(term, Apply) and term.type.is_textual:
+            return self.operand(Apply("is_null", (term,), DataType.BOOL)).numbers.plus(-1)
+        return self.operand(term).valid
+
     def ready_string(self, term: Term) -> Operand | None:
         """Return a string that is a column or the memo of few strings, and None for any other.
 

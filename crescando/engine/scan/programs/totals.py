@@ -281,7 +281,7 @@ class _AggregateEmitter:
     def aggregate(self, aggregate: Aggregate) -> Callable[[Groups], Total]:
         translator, function, term = self._translator, aggregate.function, aggregate.term
         if term is None or function == "count":
-            word = self._count(TRUE if term is None else translator.operand(term).valid)
+            word = self._count(TRUE if term is None else translator.validity(term))
             return lambda groups: groups.words[word].copy()
         if function == "count_distinct":
             return self._distinct_count(aggregate, term, translator.key(term))
@@ -289,7 +289,8 @@ class _AggregateEmitter:
             return partial(_evaluated_sum, self._evaluated[aggregate], aggregate)
         if function in SUMS:
             return self._float_sum(aggregate, term) if term.type.is_float else self._sum(aggregate, term)
-        operand = translator.operand(term)
+        is_wide_extreme = function in ("min", "max") and term.type.is_wide_decimal
+        operand = (translator.number(term) if is_wide_extreme else None) or translator.operand(term)
         if function in ("min", "max") and operand.form in (Form.UNITS, Form.FLOAT):
             return self._extreme(aggregate, operand)
         region = self._list(operand.numbers, operand.valid)
@@ -447,7 +448,9 @@ def _is_extreme_of_call(translator: OperandEmitter, aggregate: Aggregate) -> boo
     term = aggregate.term
     if aggregate.function not in ("min", "max") or term is None or not columns_of(term):
         return False
-    return term.type.is_textual and not term.type.is_wide_decimal and translator.ready_string(term) is None
+    if term.type.is_wide_decimal and translator.number(term) is not None:
+        return False
+    return term.type.is_textual and translator.ready_string(term) is None
 
 
 def _keep_extremes(operand: Operand, region: int, is_greatest: bool, scan: ProgramScan) -> bool:
