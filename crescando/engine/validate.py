@@ -586,7 +586,8 @@ class _ShapeValidator:
         found = result_type(term.op, kinds, term.type if term.op == CAST else None)
         if self.is_write and term.op in OPERATORS and OPERATORS[term.op].is_read_only:
             raise StatementError(
-                "a write cannot depend on a collation, since hosts may differ; compute the value in a query",
+                f"a write cannot depend on {_host_library(term.op)}, since hosts may differ; "
+                "compute the value in a query",
                 sqlstate="0A000",
             )
         if found is not term.type:
@@ -610,3 +611,10 @@ class _ShapeValidator:
                 if kinds == (DataType.INT64, DataType.INT64, term.type):
                     return term.type
         raise TypeMismatchError("'lookup' takes an int64, a list of int64 and a list of its result type")
+
+
+def _host_library(op: str) -> str:
+    """Return what makes a function read-only, as an error names it."""
+    if op.startswith("collat"):
+        return "a collation"
+    return "the names of time zones in a column" if op.startswith("zone_") else f"the function {op}"

@@ -152,6 +152,8 @@ def _test(node: Node, negation: str) -> str:
 
 def _call(node: Node) -> str:
     name, args, arguments = node.this, node.args, node.expressions
+    if name in ("zone_named", "zone_or_offset_named"):  # Replicas must not resolve it for a check.
+        raise PostgresError("0A000", "a time zone from a column is not supported in a definition")
     if name == "current_date":
         return "current_date"
     if name == "interval":

@@ -118,7 +118,7 @@ class _Entry:
         found = compute(Value(argument.type, np.maximum(missing - 1, 0), valid, None, dictionary))
         found = found.broadcast(len(missing))
         is_vectorised = 2 * (WORK.calls - n_calls) < len(missing)
-        if self._strings and is_vectorised and is_new.all() and self._are_first(missing, n_slots):
+        if is_vectorised and is_new.all() and self._can_wait(found, dictionary, missing):
             return found.take(index)
         self._changes.submit(partial(self._store, missing, found, n_slots))
         if (latest := self._states.take(slots, mode="clip")).all():
@@ -129,10 +129,12 @@ class _Entry:
         parts = found, self._stored(slots[known], states[known])
         return concatenate(parts, (len(missing), len(known))).take(rows)
 
-    def _are_first(self, slots: I64, n_slots: int) -> bool:
-        """Return whether most of some slots are needed for the first time. A race only postpones a result."""
-        if n_slots <= _EAGER_CODES_MAX:
+    def _can_wait(self, found: Value, dictionary: Dictionary, slots: I64) -> bool:
+        """Return whether some cheap results should not be kept yet. A race only postpones them."""
+        if not self._strings or (n_slots := len(dictionary) + 1) <= _EAGER_CODES_MAX:
             return False
+        if type(found) is Value:  # Unchanged strings keep the codes by which the next function is cached.
+            return found.dictionary is dictionary
         if len(were_needed := self._were_needed) < n_slots:
             were_needed = self._were_needed = _extended(were_needed, n_slots + len(were_needed) // 8)
         n_repeated = np.count_nonzero(were_needed[slots])

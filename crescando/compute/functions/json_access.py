@@ -9,10 +9,10 @@ from crescando.compute.expressions.joining import strings_of
 from crescando.compute.expressions.slices import Incomplete
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import json_parts
-from crescando.compute.functions.json_normalizing import normalized
 from crescando.compute.functions.json_vectors import (
     TYPES,
     array_lengths,
+    as_jsonb,
     checked,
     extracted,
     numbers,
@@ -38,7 +38,7 @@ def _json_input(string: str) -> str:
     return json.checked(string)
 
 
-@define("json", "jsonb_input", "cast: text -> jsonb", "cast: json -> jsonb", vector=normalized)
+@define("json", "jsonb_input", "cast: text -> jsonb", "cast: json -> jsonb", vector=as_jsonb)
 def _jsonb_input(string: str) -> str:
     """The normalized document."""
     return json.normalized(string)

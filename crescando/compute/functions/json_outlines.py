@@ -52,5 +52,5 @@ def _as_bytes(documents: Value) -> Value:
     heap, _, sizes = parsed(Slices(*documents.get_dictionary().slices(documents.data)))
     offsets = offsets_of(np.maximum(sizes, 0))
     found = value_of(StringArray(heap[: offsets[-1]], offsets), DataType.BYTES)
-    found.valid = sizes != DECLINED
-    return found
+    # The next field is about to need them, so they are hashed for the cache to keep at once.
+    return Value(found.type, found.data, sizes != DECLINED, None, found.dictionary)

@@ -14,9 +14,9 @@ from crescando.compute.columns.string_heap import StringArray, offsets_of
 from crescando.compute.expressions.joining import ByteSet, escape_positions, run_sums, value_of
 from crescando.compute.expressions.slices import Incomplete, Slices, distinct_slices
 from crescando.compute.expressions.values import Value, interned
-from crescando.compute.functions.json_normalizing import are_normal, normal_forms
-from crescando.compute.functions.json_outlines import are_valid, outlines_of, parsed
-from crescando.compute.functions.vectors import cached, constant_of
+from crescando.compute.functions.json_normalizing import are_normal, normal_forms, normalized
+from crescando.compute.functions.json_outlines import outlines_of, parsed
+from crescando.compute.functions.vectors import cached, constant_of, is_small
 from crescando.compute.guard import claim
 from crescando.compute.kernels.base import I64, Mask
 from crescando.compute.kernels.documents import DECLINED, MARK_BYTES
@@ -97,6 +97,10 @@ class Documents:
         """Return a value per document as a value per row."""
         return Incomplete(value.take(self._index), (self.slices.lengths == DECLINED)[self._index])
 
+    def unchanged(self) -> Incomplete:
+        """Return the documents in their dictionary, for which their outlines are cached."""
+        return self.result(self._distinct)
+
     def strings(self) -> Incomplete:
         found = value_of(copied(self.slices), DataType.STRING)
         return self.result(found.masked(self.slices.lengths >= 0, None))
@@ -149,10 +153,23 @@ def _unescaped(strings: StringArray) -> tuple[StringArray, Mask]:
     return StringArray(np.delete(heap, escapes), strings.offsets - before), is_declined
 
 
-def checked(value: Value) -> Incomplete:
+def checked(value: Value) -> Incomplete | None:
     """Compute ``json_input``."""
-    slices, index = distinct_slices(value)
-    return Incomplete(Value(value.type, value.data, dictionary=value.dictionary), ~are_valid(slices)[index])
+    if not kernels.compiled("documents"):
+        return None
+    documents = Documents(value)
+    documents.decline(documents.outlines.lengths == DECLINED)
+    return documents.unchanged()
+
+
+def as_jsonb(value: Value) -> Incomplete | None:
+    """Compute ``jsonb_input``. Its argument is usually a stored column of normal documents."""
+    if is_small(value) or not kernels.compiled("documents"):
+        return None
+    documents = Documents(value)
+    documents.check_normal()
+    found = documents.unchanged()
+    return normalized(value) if (found.is_declined & value.known()).any() else found
 
 
 def _steps(selector: Any) -> list[_Step]:

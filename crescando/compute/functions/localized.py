@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 from crescando.catalog.datatypes.formats import formats_of
+from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.expressions.values import Value
 from crescando.compute.functions import number_formats, timestamps  # noqa: F401 - they define the originals
 from crescando.compute.functions.registry import FUNCTIONS, Function, Signature, register
@@ -21,7 +22,10 @@ def _localized(own: Function) -> Function:
     def vector(*values: Value) -> Any:
         if own.vector is None or (written := constant_of(values[-1])) is None:
             return None
-        return own.vector(*values[:-1], formats=formats_of(written))
+        try:
+            return own.vector(*values[:-1], formats=formats_of(written))
+        except DataError:
+            return None
 
     return replace(
         own,

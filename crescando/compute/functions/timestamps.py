@@ -8,7 +8,7 @@ from crescando.catalog.datatypes.array_literals import ELEMENTS_MAX
 from crescando.catalog.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.catalog.datatypes.formats import PLAIN, Formats
 from crescando.catalog.datatypes.registry import DataError
-from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal import fields, zone_names
 from crescando.catalog.datatypes.temporal.datetime_strings import format_instant, parse_datetime
 from crescando.catalog.datatypes.temporal.from_char import from_char
 from crescando.catalog.datatypes.temporal.to_char import timestamp_to_char
@@ -60,6 +60,11 @@ def _from_local(local: int, zone: str) -> int:
 def _fixed_zone(east: Span) -> str:
     """The definition of the zone with an offset; an invalid one if that has months or days."""
     return "" if east[0] or east[1] else offset_string(-east[2])
+
+
+# Only a read may resolve the names in a column. Clients resolve constant ones.
+_define("zone_named", "_: text -> text", is_read_only=True)(zone_names.resolved)
+_define("zone_or_offset_named", "_: text -> text", is_read_only=True)(zone_names.resolved_offset)
 
 
 # Construction

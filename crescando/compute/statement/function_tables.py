@@ -118,7 +118,7 @@ OPERATORS_BY_MODULE = {
         instant_series local_string make_date make_timestamp ordered_date ordered_timestamp
         ordered_timestamptz parse_date parse_instant parse_time parse_timestamp periods_overlap round_instant
         round_timestamp shift_instant shift_length shift_timestamp timestamp_series to_date to_local
-        to_timestamp truncate_instant truncate_timestamp
+        to_timestamp truncate_instant truncate_timestamp zone_named zone_or_offset_named
     """,
     "user_types": "domain_accepts enum_label enum_range enum_rank enum_value",
     "uuids": "uuid_at uuid_extract_timestamp uuid_extract_version",

@@ -223,12 +223,41 @@ class RowsBelow(Split):
         return rows, walk.replaced(results, scan, walk.with_groups(query, source, convert))
 
     def _upper_join(self, step: walk.JoinStep) -> walk.JoinStep:
-        item = step.item
+        item = self._with_lower_arrays(step.item)
         uses = item.query.outer if isinstance(item, plan.SubqueryScan) else item.terms()
         if uses:
             item = self._exporting(uses).leaf(item)
         conditions = walk.conditions(walk.optional(self._above, walk.conjunction(step.conditions)))
         return walk.JoinStep(item, step.is_left, conditions)
+
+    def _with_lower_arrays(self, item: plan.Operator) -> plan.Operator:
+        """Compute the arrays that a lateral subquery expands below. Far more rows share those than a source.
+
+        Before: SELECT k, count(*) FROM sales, unnest(string_to_array(kind, ',')) k GROUP BY k
+        After:  SELECT k, sum(n) FROM (SELECT string_to_array(kind, ',') AS parts, count(*) AS n
+                    FROM sales GROUP BY 1) s, unnest(parts) k
+                GROUP BY k
+
+        An array can fail, so the upper query must expand every row of the lower one.
+        """
+        division = self._division
+        if not (isinstance(item, plan.SubqueryScan) and self._query.pipeline.aggregate):
+            return item
+        root, is_tested = item.query.root, (walk.fields([x]) for x in division.upper_conditions)
+        if division.upper_joins[1:] or any(each.isdisjoint(item.fields) for each in is_tested):
+            return item
+        if self._query.outer or not (isinstance(root, plan.Project) and isinstance(root.input, plan.OneRow)):
+            return item
+
+        def converted(term: Expr) -> Expr:
+            match term:
+                case plan.Reference(target=plan.Invocation(name="unnest", arguments=[Call() as array])):
+                    if self._can_export(array):
+                        return walk.with_arguments(term, self._export)
+            return term
+
+        outputs = [replace(each, term=converted(each.term)) for each in root.outputs]
+        return replace(item, query=refresh(item.query.with_root(replace(root, outputs=outputs))))
 
     def _above_groups(self, term: Expr) -> Expr:
         """Convert an expression over groups. It must use the keys, which a grouping set can make NULL."""

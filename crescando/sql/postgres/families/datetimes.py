@@ -131,7 +131,7 @@ def _make_instant(_name: str, arguments: Sequence[Value], _call: Call) -> Value 
     if arguments[7:] or not (local := overloads.overloaded("make_timestamp", arguments[:6])):
         return None
     return in_zone(
-        local, zone_named(arguments[6], "time zone or offset") if arguments[6:] else session_zone().node
+        local, zone_named(arguments[6], "zone_or_offset_named") if arguments[6:] else session_zone().node
     )
 
 

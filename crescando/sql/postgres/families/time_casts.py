@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.catalog.datatypes.precisions import ROUNDING, with_precision
-from crescando.catalog.datatypes.temporal import fields
+from crescando.catalog.datatypes.temporal import fields, zone_names
 from crescando.catalog.datatypes.temporal.datetime_strings import RELATIVE
 from crescando.catalog.datatypes.temporal.interval_strings import format_interval, read_interval
 from crescando.catalog.datatypes.temporal.zones import zone_of
@@ -18,7 +18,6 @@ from crescando.sql.clock import CLOCK
 from crescando.sql.postgres import rules, zones
 from crescando.sql.postgres.deferral import conversion_zone, converts_in_utc
 from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.routines import ROUTINES
 from crescando.sql.postgres.types import DATE, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN, Type
 from crescando.sql.postgres.values import (
     Inputs,
@@ -28,7 +27,6 @@ from crescando.sql.postgres.values import (
     converted,
     parameter,
     resolved,
-    routine,
     string,
 )
 from crescando.sql.tree import Node, function, literal
@@ -38,10 +36,7 @@ CATEGORIES = ("time", "clock", "interval")
 
 _RELATIVE = re.compile("|".join(RELATIVE))
 
-_RESOLVERS = {"time zone by name": zones.resolved, "time zone or offset": zones.resolved_offset}
-
-for _name, _resolve in _RESOLVERS.items():
-    ROUTINES.add(_name, "text -> text", _resolve)
+_RESOLVERS = {"zone_named": zone_names.resolved, "zone_or_offset_named": zone_names.resolved_offset}
 
 
 def constant_of(node: Node) -> str | None:
@@ -77,7 +72,7 @@ def session_zone() -> Value:
     return Value(literal(zones.definition(conversion_zone())), TEXT)
 
 
-def zone_named(name: Value, resolver: str = "time zone by name") -> Node:
+def zone_named(name: Value, resolver: str = "zone_named") -> Node:
     """Return the definition of the zone that a string or an interval names."""
     if name.type.category == "interval":
         return function("fixed_zone", name.node)
@@ -86,7 +81,7 @@ def zone_named(name: Value, resolver: str = "time zone by name") -> Node:
         return literal(resolve(written))
     if name.parameter:
         return _derived(*name.parameter, resolve, TEXT).node
-    return name.node if name.is_null else routine(resolver, name).node
+    return name.node if name.is_null else function(resolver, name.node)
 
 
 def is_utc(zone: Node) -> bool:
