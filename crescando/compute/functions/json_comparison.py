@@ -10,12 +10,9 @@ import numpy as np
 
 from crescando.catalog.datatypes import json
 from crescando.catalog.datatypes.registry import DataError
-from crescando.compute.functions.json_parts import containing, has_keys
+from crescando.compute.functions.json_parts import COMPARISONS_MAX, containing, has_keys
 from crescando.compute.functions.json_vectors import has_key
 from crescando.compute.functions.registry import define
-
-COMPARISONS_MAX = 1_000_000
-"""The steps of a containment test beyond one per character. Arrays of containers take quadratic time."""
 
 _CACHED_LENGTH_MAX = 4_096
 _cached_tree = lru_cache(maxsize=16)(json.tree_of)

@@ -28,8 +28,10 @@ from crescando.schema import DataType
 _KEYS_MAX = 32
 """Each key of a list or a pattern costs one pass over the documents."""
 
-_PATTERN_BYTES_MAX, _CONTAINER_BYTES_MAX = 256, 1 << 12
-"""A test of such a pattern and such a document cannot reach the limit on its comparisons."""
+_PATTERN_BYTES_MAX = 1 << 10
+
+COMPARISONS_MAX = 1_000_000
+"""The steps of a containment test beyond one per character. Only arrays can take quadratic time."""
 
 _MEMBER_BYTES = 32
 
@@ -111,7 +113,8 @@ def _tested(test: Callable[[Slices, Any, Slices], Mask], value: Value, written: 
         return None
     documents = Documents(value)
     documents.check_normal()
-    documents.decline(documents.slices.lengths > _CONTAINER_BYTES_MAX)
+    if "[" in written:
+        documents.decline(documents.slices.lengths > COMPARISONS_MAX // len(written))
     if test is _are_within:  # Only at the top level does an array contain a scalar.
         documents.decline((documents.openers != ord("{")) & (documents.openers != ord("[")))
     return documents.result(Value(DataType.BOOL, test(documents.slices, tree, documents.outlines)))
@@ -155,4 +158,5 @@ def _are_within(parts: Slices, container: Any, outlines: Slices | None = None) -
         counts = counts - run_sums(
             np.logical_or.reduce([_are_within(elements, x) for x in container]), counts
         )
-    return found & (counts == 0)
+    found &= counts == 0
+    return found

@@ -149,7 +149,7 @@ def _on_first_matches(build: Callable[[list[Slices]], Value]) -> Callable[..., C
 
 
 def _can_repeat(program: CompiledPattern, strings: StringArray) -> bool:
-    return columns.can_repeat(program) and max(strings.lengths.max(), program.size) <= _SHORT
+    return columns.can_repeat(program) and max(int(strings.lengths.max()), program.size) <= _SHORT
 
 
 def _counts(program: CompiledPattern, strings: StringArray) -> Value | None:

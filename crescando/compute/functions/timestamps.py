@@ -1,6 +1,7 @@
 """PostgreSQL's functions of dates and timestamps. The argument `zone` is the definition of a time zone."""
 
 import math
+from collections.abc import Callable
 from functools import partial
 
 from crescando.catalog.datatypes import intervals
@@ -30,6 +31,7 @@ from crescando.compute.functions import iso_times, series
 from crescando.compute.functions import time_vectors as vectors
 from crescando.compute.functions.intervals import make_time
 from crescando.compute.functions.registry import SeriesSize, define
+from crescando.compute.statement.functions import Cause
 from crescando.schema import DataType
 
 _define = partial(define, "times")
@@ -62,9 +64,19 @@ def _fixed_zone(east: Span) -> str:
     return "" if east[0] or east[1] else offset_string(-east[2])
 
 
+def _definition(resolve: Callable[[str], str], name: str) -> str | Cause:
+    try:
+        return resolve(name)
+    except DataError:
+        return Cause.UNKNOWN_ZONE
+
+
 # Only a read may resolve the names in a column. Clients resolve constant ones.
-_define("zone_named", "_: text -> text", is_read_only=True)(zone_names.resolved)
-_define("zone_or_offset_named", "_: text -> text", is_read_only=True)(zone_names.resolved_offset)
+for _op, _resolve in (
+    ("zone_named", zone_names.resolved),
+    ("zone_or_offset_named", zone_names.resolved_offset),
+):
+    _define(_op, "_: text -> text", is_read_only=True)(partial(_definition, _resolve))
 
 
 # Construction

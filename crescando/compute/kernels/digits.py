@@ -67,17 +67,3 @@ def print_integers(numbers: I64) -> tuple[U8, I64, I64]:
     heap = np.strings.rjust(strings, width).astype(f"S{width}").view(np.uint8)
     heap[heap == ord(" ")] = 0
     return heap, np.arange(width, len(heap) + 1, width) - lengths, lengths
-
-
-@kernel
-def add_affixes(heap: U8, starts: I64, lengths: I64, prefix: U8, suffix: U8) -> tuple[U8, I64, I64]:
-    """Return the strings between a prefix and a suffix, without gaps."""
-    sources = np.stack(np.broadcast_arrays(len(heap), starts, len(heap) + len(prefix)), axis=1).ravel()
-    sizes = np.stack(np.broadcast_arrays(len(prefix), lengths, len(suffix)), axis=1).ravel()
-    targets = sizes.cumsum() - sizes
-    index = (sources - targets).repeat(sizes) + np.arange(sizes.sum())
-    return (
-        np.concatenate((heap, prefix, suffix))[index],
-        targets[::3].copy(),
-        lengths + len(prefix) + len(suffix),
-    )

@@ -9,7 +9,7 @@ from llvmlite import ir
 from numba import types
 from numba.extending import intrinsic
 
-from crescando.compute.kernels.addresses import address_of, copy_bytes, store_64
+from crescando.compute.kernels.addresses import address_of, store_64
 from crescando.compute.kernels.base import I64, U8, Mask
 from crescando.compute.kernels.digits import (
     DIGIT_0,
@@ -171,22 +171,3 @@ def _print_integers(numbers: I64, width: int) -> tuple[U8, I64, I64]:
 def print_integers(numbers: I64) -> Any:
     """See `digits.print_integers`."""
     return _print_integers(numbers, max(len(str(numbers.min())), len(str(numbers.max()))))
-
-
-@compiled((*_SLICES, readable(types.uint8), readable(types.uint8)))
-def add_affixes(heap: U8, starts: I64, lengths: I64, prefix: U8, suffix: U8) -> tuple[U8, I64, I64]:
-    """See `digits.add_affixes`."""
-    targets, sizes, total = np.empty(len(starts), np.int64), np.empty(len(starts), np.int64), 0
-    for row in range(len(starts)):
-        targets[row], sizes[row] = total, len(prefix) + lengths[row] + len(suffix)
-        total += sizes[row]
-    found = np.empty(total, np.uint8)
-    for row in range(len(starts)):
-        at = targets[row]
-        for i in range(len(prefix)):
-            found[_at(at + i)] = prefix[i]
-        at += len(prefix)
-        at += copy_bytes(address_of(found) + at, address_of(heap) + starts[row], lengths[row])
-        for i in range(len(suffix)):
-            found[_at(at + i)] = suffix[i]
-    return found, targets, sizes

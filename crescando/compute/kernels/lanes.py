@@ -14,7 +14,7 @@ from numba import types
 from numba.extending import intrinsic
 from numpy.lib.mixins import NDArrayOperatorsMixin
 
-N_LANES = 16
+N_LANES = 32
 """Several registers, whose independent operations hide each other's latency."""
 
 _FLOATS, _WORDS, _FLAGS = (

@@ -74,6 +74,7 @@ class Cause(IntEnum):
     NEGATIVE_SKIP = 46
     INVALID_FRACTION = 47
     DUPLICATE_JSON_KEY = 48
+    UNKNOWN_ZONE = 49
 
     @property
     def message(self) -> str:
@@ -156,6 +157,7 @@ _CAUSES = {
     Cause.NEGATIVE_SKIP: ("2201X", "OFFSET must not be negative"),
     Cause.INVALID_FRACTION: ("22003", "percentile value is not between 0 and 1"),
     Cause.DUPLICATE_JSON_KEY: ("22030", "duplicate JSON object key value"),
+    Cause.UNKNOWN_ZONE: ("22023", "time zone not recognized; pg_timezone_names lists the valid names"),
 }
 _BY_SQLSTATE = {cause.sqlstate: cause for cause in reversed(Cause) if cause is not Cause.NAN_KEY}
 BY_MESSAGE = {cause.message: cause for cause in Cause}

@@ -231,14 +231,14 @@ class RowsBelow(Split):
         return walk.JoinStep(item, step.is_left, conditions)
 
     def _with_lower_arrays(self, item: plan.Operator) -> plan.Operator:
-        """Compute the arrays that a lateral subquery expands below. Far more rows share those than a source.
+        """Move the arrays that a lateral subquery expands into the lower query, where many rows share one.
+
+        An array can fail, so the upper query must expand every row of the lower one.
 
         Before: SELECT k, count(*) FROM sales, unnest(string_to_array(kind, ',')) k GROUP BY k
         After:  SELECT k, sum(n) FROM (SELECT string_to_array(kind, ',') AS parts, count(*) AS n
                     FROM sales GROUP BY 1) s, unnest(parts) k
                 GROUP BY k
-
-        An array can fail, so the upper query must expand every row of the lower one.
         """
         division = self._division
         if not (isinstance(item, plan.SubqueryScan) and self._query.pipeline.aggregate):

@@ -446,4 +446,3 @@ def test_keys_are_ranked_alike(n):
     offsets, weights = np.unique([0, n, *rng.integers(0, n, n // 5)]), groups % 2 + 1
     _same(ranking.select_ranks, keys, weights, offsets, rng.integers(np.add.reduceat(weights, offsets[:-1])))
     _same(digits.print_integers, keys)
-    _same(digits.add_affixes, *digits.print_integers(keys), limbs[:2], limbs[5:6])

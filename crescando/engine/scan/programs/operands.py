@@ -380,13 +380,23 @@ class OperandEmitter:
                     self._called[Apply(op, term.args, term.type), None] = result
             return self._called[term, None]
         if not (tested := floats.tested_for_null(term)) or has_call([term]):
-            return None
+            return self._float_choice(term)
         _, branch, otherwise = term.args
         if (null := self._constant(otherwise)) is None or null.known()[0]:
             return None
         found = self.operand(branch if branch.type is term.type else Apply("cast", (branch,), term.type))
         valid = reduce(self.assembler.both, [self.operand(each).valid for each in tested])
         return found._replace(valid=valid, origin=None)
+
+    def _float_choice(self, term: Apply) -> Operand | None:
+        """Translate a CASE of one float column and NULL, as FILTER makes of an aggregate's argument."""
+        match term:
+            case Apply("case", (condition, ColumnRef() as branch, otherwise)) if branch.type is term.type:
+                null = self._constant(otherwise) if term.type.is_float else None
+                if null is not None and not null.known()[0] and (truth := self._truth(condition)):
+                    found = self.column(branch)
+                    return found._replace(valid=self.assembler.both(found.valid, truth.true), origin=None)
+        return None
 
     def _constant(self, term: Term) -> Value | None:
         """Return the value of an expression without columns, unless it fails, and pin its parameters."""
@@ -447,6 +457,9 @@ class OperandEmitter:
         op, assembler = term.op, self.assembler
         if op in ("case", "coalesce"):
             return self._choice(term)
+        if op in arithmetic.FUNCTIONS:
+            operands = self._numbers(term.args) if self._has_plain_arguments(term) else None
+            return arithmetic.FUNCTIONS[op](assembler, *operands) if operands else None
         if op in ("date_diff", "micros_between"):
             op = "-"
         elif op not in _ARITHMETIC or not all(each.type.is_numeric for each in term.args):
@@ -455,6 +468,8 @@ class OperandEmitter:
             return None
         if (operands := self._numbers(term.args)) is None:
             return None
+        if op == "cast" and term.type.is_decimal and term.type is not VARDECIMAL:
+            return arithmetic.rounded("round", assembler, operands[0], term.type.scale)
         if len(operands) == 1:
             return arithmetic.negated(operands[0]) if op == "neg" else operands[0]
         a, b = operands
@@ -463,6 +478,16 @@ class OperandEmitter:
         if op in ("+", "-"):
             return arithmetic.sum_of(assembler, a, b if op == "+" else arithmetic.negated(b))
         return arithmetic.quotient_of(assembler, a, b, is_remainder=op == "%")
+
+    def _has_plain_arguments(self, term: Apply) -> bool:
+        """Return whether the arguments are exact, and none needs a memo of wide decimals.
+
+        A memo of the whole term is smaller, since it can skip the digits that are rounded off.
+        """
+        if not all(each.type.is_exact or each.type.is_wide_decimal for each in term.args):
+            return False
+        wide = [each for each in term.args if each.type.is_wide_decimal]
+        return all(term.op.startswith("numeric_") and self._computed(each) for each in wide)
 
     def _choice(self, term: Apply, *, allows_scales: bool = False) -> Operand | None:
         """Translate CASE or COALESCE. Only the branches of a summand may have different scales."""

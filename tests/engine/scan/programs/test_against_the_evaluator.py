@@ -82,6 +82,7 @@ def _number(rng, names, depth):
             [f"{t}.small", f"{t}.price", f"{t}.k", f"{t}.id", f"{t}.big", f"{t}.free", "3", "0.25"]
         )
     a, b = _number(rng, names, depth - 1), _number(rng, names, depth - 1)
+    count = rng.choice(["0", "3", "12", "28", "(-6)", f"{t}.small"])
     return rng.choice(
         [
             f"({a} {rng.choice('+-*')} {b})",
@@ -91,6 +92,10 @@ def _number(rng, names, depth):
             f"CASE WHEN {_test(rng, names, depth - 1)} THEN {a} {rng.choice(['', f'ELSE {b}'])} END",
             f"floor({a} / {rng.choice(['7', '2.5', '0.003', '-4'])})",
             f"({a} / {rng.choice(['4', b])})",
+            f"{rng.choice(['abs', 'floor', 'ceil', 'trunc', 'round'])}({a})",
+            f"{rng.choice(['round', 'trunc'])}({t}.price - 0.05, {rng.randint(-1, 3)})",
+            f"{rng.choice(['greatest', 'least', 'nullif'])}({a}, {b})",
+            f"({t}.{rng.choice(['small', 'k', 'big'])} {rng.choice(['&', '|', '<<', '>>'])} {count})",
         ]
     )
 
@@ -112,6 +117,7 @@ def _statement(rng):
     keys = [_time(rng, t), _number(rng, names, 2), _test(rng, names, 1), f"{t}.label", f"{t}.y"]
     keys = rng.choices(keys, [4, 2, 1, 1, 0.3], k=rng.choice([0, 1, 1, 2]))
     arguments = [_number(rng, names, 2), _number(rng, names, 1), f"{t}.x", f"{t}.y", f"{t}.small::float8"]
+    arguments.append(f"CASE WHEN {_test(rng, names, 1)} THEN {t}.{rng.choice('xy')} END")
     aggregates = [
         f"{rng.choice(['sum', 'avg', 'min', 'max', 'count'])}({x})" for x in rng.sample(arguments, 2)
     ]
@@ -158,6 +164,7 @@ def test_generated_statements_agree_with_the_evaluator(store, kernel_set):
             "fitted",
             lambda x, kind, fitted=arithmetic.fitted: fitted(x and x._replace(low=0, high=0), kind),
         ),
+        (arithmetic, "rounded", lambda _, *rest, rounded=arithmetic.rounded: rounded("floor", *rest)),
         (totals, "KEY_MAX", 0),
     ],
 )
