@@ -130,6 +130,9 @@ def functions(output: Any) -> Figures:
     for section in "few", "many":
         ratios = [each["ratio"] for each in output[section].values() if "ratio" in each]
         found[section] = {"compared": len(ratios), "ratio": 1 / median(ratios)}
+    firsts = [each["cpu_ratio"] for each in output["many"].values() if "cpu_ratio" in each]
+    found["postgresql"] = {"ratio": 1 / median(firsts), "slow": sum(each > 2 for each in firsts)}
+    found["events"] = {_name(name): 1 / each["cpu_ratio"] for name, each in output["events"].items()}
     return found
 
 

@@ -49,7 +49,7 @@ RUNS = {
     "apps": Run("apps", "", figures.apps),
     "oltp": Run("oltp", "", figures.oltp),
     "processes": Run("processes", "", figures.unchanged),
-    "functions": Run("functions", "--only few many", figures.functions),
+    "functions": Run("functions", "--only few many events", figures.functions),
     "changes": Run("changes", "", figures.unchanged, "changes.png"),
     "loading": Run("loading", "", figures.unchanged),
     "web": Run("web", "", figures.web),

@@ -7,6 +7,9 @@ import numpy as np
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions.work import KERNEL_BYTES_PER_CALL, WORK
 
+ARROW_ROWS_MIN = 256
+"""Fewer rows do not repay the import of Arrow."""
+
 
 def to_arrow(strings: StringArray) -> Any:
     """Return an array of large strings that shares the heap."""

@@ -69,11 +69,12 @@ def part_of(strings: StringArray) -> Slices:
 
 
 def strings_of(value: Value) -> tuple[StringArray, I64]:
-    """Return a copy of the strings that a value uses, and each row's index among them."""
+    """Return the strings that a value uses, without gaps, and each row's index among them."""
     value = value.listed()
     dictionary = value.get_dictionary()
     used, index = distinct_codes(value.data, len(dictionary))
-    return dictionary.take(used), index
+    is_whole_list = len(used) == len(dictionary) and isinstance(dictionary, StringList)
+    return dictionary.strings if is_whole_list else dictionary.take(used), index
 
 
 def rows_of(value: Value, escapes: Escapes | None = None) -> Slices:

@@ -13,6 +13,7 @@ import numpy as np
 from crescando.compute.columns.string_heap import StringArray
 from crescando.compute.expressions import joining
 from crescando.compute.expressions.arithmetic import magnitude
+from crescando.compute.expressions.arrow_strings import ARROW_ROWS_MIN, from_arrow, to_arrow
 from crescando.compute.expressions.slices import Slices, distinct_slices
 from crescando.compute.expressions.values import Value
 from crescando.compute.guard import claim
@@ -169,15 +170,17 @@ def split_part(value: Value, separator: str, number: int) -> Value | None:
 
 def replaced(value: Value, old: str, new: str) -> Value | None:
     """Compute ``replace``."""
-    if (split := _fields(value, old)) is None:
+    if not old or value.size < ARROW_ROWS_MIN:
         return None
-    (strings, fields, counts), replacement = split, joining.constant(new.encode())
-    if (strings.stops - strings.starts + counts * replacement.lengths).max(initial=0) > STRING_LENGTH_MAX:
+    import pyarrow.compute as pc
+
+    strings, index = joining.strings_of(value)
+    growth = max(len(new.encode()) / len(old.encode()), 1)
+    if strings.lengths.max() * growth > STRING_LENGTH_MAX:
         return None
-    replacements = replacement.only(~joining.run_starts(counts + 1))
-    return strings.value(
-        joining.runs_of(joining.joined([replacements, fields], len(fields.starts)), counts + 1)
-    )
+    claim(int(len(strings.heap) * growth))
+    found = from_arrow(pc.replace_substring(to_arrow(strings), old, new))
+    return joining.value_of(found, value.type).take(index)
 
 
 def separated(separator: Value, values: Sequence[Value]) -> Value | None:

@@ -23,6 +23,7 @@ from crescando.compute.expressions.joining import value_of
 from crescando.compute.expressions.unpacked import PLACES_MAX, Unpacked, unpacked
 from crescando.compute.expressions.values import Value, errors_where, merge_errors
 from crescando.compute.expressions.wide_scalars import KEY_MAX, KEY_SCALE, QUOTIENT_DIGITS
+from crescando.compute.kernels.double_double import Pair
 from crescando.compute.statement.functions import Cause
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -38,6 +39,9 @@ _ZERO: Limbs = [np.zeros(1, np.int64)]
 
 _FEW_VARIANCES = 32
 """Up to this many are computed one by one, since the vectorised form takes hundreds of NumPy calls."""
+
+_FEW_ROOTS, _ROOT_ERROR = 256, 1e-9
+"""The error bounds that of a root below `UNITS_MAX` in double-double arithmetic, which is about 1e-12."""
 
 _BUCKETS_MAX = (1 << 31) - 1
 
@@ -208,11 +212,32 @@ def _square_roots(x: Unpacked) -> Limbs:
     return limbs.shifted(limbs.rounded_rows(roots, x.scale + 1 - x.row_scales), -1)
 
 
+def _short_roots(x: Unpacked, scales: I64) -> I64 | None:
+    """Return roots in the units of their own scales, if double-double arithmetic decides every rounding."""
+    if (
+        len(x.units) > 1
+        or magnitude(x.units[0]) >= 1 << 53
+        or max(x.scale, int(scales.max())) > _EXACT_POWER_MAX
+    ):
+        return None
+    squares = Pair(np.abs(x.units[0]).astype(np.float64)) / Pair(float(10**x.scale))
+    roots = squares.sqrt() * Pair(_FLOAT_POWERS[scales + _EXACT_POWER_MAX])
+    whole = np.rint(roots.high)
+    rest = roots.high - whole + roots.low
+    if whole.max() > UNITS_MAX or (np.abs(rest - np.rint(rest)) > 0.5 - _ROOT_ERROR).any():
+        return None
+    units: I64 = whole.astype(np.int64) + np.rint(rest).astype(np.int64)
+    return units
+
+
 def _sqrt(kind: DataType, x: Unpacked) -> Value:
     sizes, is_negative = limbs.absolute(x.units)
     scales = np.maximum(QUOTIENT_DIGITS - 1 - 2 * _leading(sizes, x.scale)[0], x.row_scales)
     scale = int(scales.max(initial=0))
-    roots = _square_roots(Unpacked(kind, limbs.shifted(sizes, scale - x.scale), scale, scales))
+    if x.n_rows > _FEW_ROOTS and (short := _short_roots(x, scales)) is not None:
+        roots = limbs.shifted_rows([short], scale - scales)
+    else:
+        roots = _square_roots(Unpacked(kind, limbs.shifted(sizes, scale - x.scale), scale, scales))
     return Unpacked(kind, roots, scale, scales, None, errors_where(is_negative, Cause.INVALID_POWER))
 
 

@@ -14,7 +14,7 @@ import numpy as np
 from crescando.catalog.datatypes.elements import from_string
 from crescando.catalog.datatypes.floats import float4_text, float8_text, parse_float
 from crescando.compute.expressions.arithmetic import Checked
-from crescando.compute.expressions.arrow_strings import from_arrow
+from crescando.compute.expressions.arrow_strings import ARROW_ROWS_MIN, from_arrow
 from crescando.compute.expressions.joining import value_of
 from crescando.compute.expressions.slices import Incomplete, read_numbers
 from crescando.compute.expressions.values import Value, errors_where, merge_errors
@@ -25,7 +25,6 @@ from crescando.compute.statement.functions import Cause
 from crescando.schema import DataType
 
 _PRINTED_BYTES = 24
-_PRINTED_ROWS_MIN = 256
 _INT64_END = float(1 << 63)
 DUCKDB_FAILURE = f"error('{Cause.FLOAT_RANGE.message}')"
 
@@ -133,7 +132,7 @@ def _real(x: float) -> float | Cause:
 
 def _positional(dtype: type[np.floating], end: float, x: Value) -> Computed | None:
     """Print the floats that need no exponent. Arrow finds the same shortest digits as PostgreSQL."""
-    if len(x.data) < _PRINTED_ROWS_MIN:
+    if len(x.data) < ARROW_ROWS_MIN:
         return None
     import pyarrow as pa
 

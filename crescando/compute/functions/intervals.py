@@ -80,7 +80,9 @@ def _make_all(*fields: Value) -> Value | None:
     years, months, weeks, days, hours, mins, secs = (each.data.astype(np.float64) for each in fields)
     with np.errstate(all="ignore"):
         parts = years * 12 + months, weeks * 7 + days, hours * HOUR + mins * MINUTE + np.rint(secs * SECOND)
-        is_exact = all(np.abs(x).max() < _EXACT_MAX for x in (hours * HOUR, mins * MINUTE, secs * SECOND))
+        is_exact = all(
+            np.abs(x).max(initial=0) < _EXACT_MAX for x in (hours * HOUR, mins * MINUTE, secs * SECOND)
+        )
     return vectors.intervals(*parts) if is_exact else None
 
 

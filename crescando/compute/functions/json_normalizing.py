@@ -108,11 +108,11 @@ def tokens_of(strings: StringArray, *, is_sorted: bool) -> tuple[Tokens, Mask]:
 
 def _outside_of_strings(wanted: ByteSet, strings: StringArray) -> I64:
     """Return the positions of some bytes in valid documents, except those between quotes."""
-    quotes, positions = _QUOTE.positions(strings.heap), wanted.positions(strings.heap)
-    if len(escapes := escape_positions(_BACKSLASH, strings.heap)):
-        quotes = quotes[~np.isin(quotes, escapes + 1)]
-    outside: I64 = positions[quotes.searchsorted(positions) & 1 == 0]
-    return outside
+    is_quote = _QUOTE.flags(strings.heap)
+    is_quote[escape_positions(_BACKSLASH, strings.heap) + 1] = False
+    is_wanted = wanted.flags(strings.heap) & ~np.logical_xor.accumulate(is_quote)
+    claim(8 * int(np.count_nonzero(is_wanted)))
+    return is_wanted.nonzero()[0]
 
 
 def _without_space(strings: StringArray) -> StringArray:

@@ -12,13 +12,15 @@ from crescando.compute.expressions.work import WORK
 from crescando.compute.functions.registry import define
 from crescando.compute.statement.functions import Cause
 
-_ROWS_PER_CALL = 8
+_ROWS_PER_CALL, _SAMPLE_ROWS = 8, 1_024
 
 _define = partial(define, "mathematics", is_read_only=True)
 
 
 def _mapped(function: Callable[[float], float], x: Value) -> Checked | None:
     """Call the library without the checks of the scalar form, which is left the columns that need those."""
+    if 4 * len(np.unique(sample := x.data[:_SAMPLE_ROWS])) < len(sample):
+        return None  # The scalar form is called once per distinct value.
     WORK.calls += len(x.data) // _ROWS_PER_CALL
     try:
         results = np.fromiter(map(function, x.data.tolist()), np.float64, len(x.data))

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from crescando.compute.expressions import string_parts
 from crescando.compute.functions import vectors
 from crescando.schema import DataType
 from tests.compute.expressions.test_vectorised import check
@@ -27,7 +28,8 @@ def strings(request):
     return STRING, generated(request.param)
 
 
-def test_no_python_runs_for_each_row(strings):
+def test_no_python_runs_for_each_row(strings, monkeypatch):
+    monkeypatch.setattr(string_parts, "ARROW_ROWS_MIN", N_ROWS)
     rng = Random(1)
     starts, counts = ((INT, [None, *rng.choices(range(low, 10), k=N_ROWS - 1)]) for low in (-9, 0))
     with patch.object(vectors, "map_distinct", side_effect=AssertionError):

@@ -11,6 +11,7 @@ import pytest
 from crescando.catalog.datatypes import STORED_AS
 from crescando.catalog.datatypes import json as jsonb
 from crescando.catalog.datatypes.networks import Address
+from crescando.compute.expressions import wide
 from crescando.compute.expressions.elementary import applied
 from crescando.compute.functions import FUNCTIONS, json_splices, vectors
 from crescando.compute.kernels import elementary
@@ -170,6 +171,7 @@ CALLS = {
     **dict.fromkeys(["lower", "upper", "initcap", "md5"], (TEXT,)),
     **dict.fromkeys(["concat", "trim", "ltrim", "rtrim", "strpos"], (TEXT, TEXT)),
     "like": (TEXT, one_of("text", "a", "", "a%", "%b", "_b%a")),
+    "replace": (TEXT, one_of("text", "a", "ab", "aa", "é", ""), TEXT),
     "concat_ws": (TEXT, TEXT, TEXT),
     "format": (one_of("text", "%s", "é%s: %s!", "%s%%s", "%s%s%s", "%L"), TEXT, TEXT),
     "crc32c": (BYTES,),
@@ -305,3 +307,21 @@ def test_a_compiled_float_function_returns_the_bits_of_numpy(function):
             found = applied(function, *arguments)
         results.append(np.where(found == found, found, np.nan).view(np.int64))
     assert np.array_equal(*results)
+
+
+@pytest.mark.parametrize(
+    "operator",
+    ["numeric_sqrt", "numeric_div_trunc", "numeric_gcd", "numeric_lcm", "scale", "min_scale", "trim_scale"],
+)
+def test_a_function_of_numerics_agrees_with_its_definition(operator):
+    function, rng, n_vectorised = FUNCTIONS[operator], Random(operator), 0
+    for _ in range(scaled(4, 50)):
+        values = [column("numeric", [numeric(rng) for _ in range(N_ROWS)]) for _ in function.argument_types]
+        values[1:] = [column("numeric", [Decimal(rng.randrange(-99, 99)).scaleb(-1)]) for _ in values[1:]]
+        types = [each.type for each in values]
+        kind = result_type(operator, types)
+        if (found := wide.applied(operator, kind, values)) is not None:
+            expected = vectors.map_distinct(function.on_values(types), values, kind)
+            assert outcomes(found, values, False) == outcomes(expected, values, False)
+            n_vectorised += 1
+    assert n_vectorised > 2
