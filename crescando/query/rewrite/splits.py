@@ -304,7 +304,8 @@ class PartialGroupsBelow(RowsBelow):
         """
         groups = next(each for each in plan.operators(upper) if isinstance(each, plan.GroupBy))
         terms = [each for each in groups.terms() if walk.as_field(each) is None]
-        terms += (term for each in plan.operators(groups.input) for term in each.terms())
+        for operator in plan.operators(groups.input):
+            terms += operator.query.outer if isinstance(operator, plan.SubqueryScan) else operator.terms()
         for each in _aggregates(upper):
             if each.name != "grouping":
                 terms += plan.arguments(each)

@@ -121,3 +121,26 @@ def test_a_list_of_strings_that_passes_for_a_dictionary_is_found(systems, monkey
 )
 def test_a_statement_has_the_same_outcome(systems, sql):
     assert _outcome(systems[0], sql) == _outcome(systems[1], sql)
+
+
+@pytest.mark.parametrize(
+    "array",
+    [
+        "ARRAY[span]",
+        "ARRAY[number]",
+        "ARRAY[zero]",
+        "ARRAY[span::text::interval]",
+        "string_to_array(number::text, ',')::numeric[]",
+        "ARRAY[id::float8 * zero]",
+    ],
+)
+def test_equal_arrays_keep_their_spellings(systems, array):
+    table = """
+        CREATE TABLE IF NOT EXISTS spelled (id int, span interval, number numeric, zero float8);
+        TRUNCATE spelled;
+        INSERT INTO spelled VALUES (1, '1 day', 1.0, 0), (2, '24 hours', 1.00, '-0'), (3, '24 hours', 1, 0)"""
+    for each in systems:
+        each.execute(table)
+    sql = f"SELECT x::text, count(*) FROM spelled, unnest({array}) x GROUP BY 1"
+    assert len(expected := _outcome(systems[1], sql)) > 1
+    assert _outcome(systems[0], sql) == expected
