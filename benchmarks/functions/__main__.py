@@ -139,6 +139,7 @@ def tables(results: dict[str, Any]) -> Iterator[str]:
         )
     for section in (each for each in ("few", "many") if each in results):
         figures = summary(results[section])
+        figures = {x: y for x, y in figures.items() if section == "many" or "PostgreSQL" not in x}
         yield markdown([f"With {section} distinct values", ""], [[x, f"{y:.3g}"] for x, y in figures.items()])
         listed = [
             _row(f"`{name}`", each)

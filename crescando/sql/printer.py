@@ -154,6 +154,8 @@ def _call(node: Node) -> str:
     name, args, arguments = node.this, node.args, node.expressions
     if name in ("zone_named", "zone_or_offset_named"):  # Replicas must not resolve it for a check.
         raise PostgresError("0A000", "a time zone from a column is not supported in a definition")
+    if name == "jsonb_includes":  # A check must reject an invalid document, and any client must know it.
+        name = "jsonb_contains"
     if name == "current_date":
         return "current_date"
     if name == "interval":

@@ -8,6 +8,7 @@ from tests.releases.compatibility import Addition
 _FOLLOWED = "A follower stores it in the catalog as a named field, which an older server ignores."
 _SPECULATIVE = "Only a client of level 12 sends speculative commits, and older processes ignore the field."
 _ANSWERS = "Only a client of level 12 sets it, and asks for parts. An older one ignores the field."
+_NEW_OPERATOR = "Only a client of level 12 sends it, and no definition in the catalog has it."
 
 ADDITIONS = [
     Addition("catalog.Caveats.collations", 12, _FOLLOWED),
@@ -27,6 +28,9 @@ ADDITIONS = [
     Addition("locking.Answer.is_partial", 12, _ANSWERS),
     Addition("engine:Matches", 12, "It is the reply of a kernel, and never leaves its process."),
     Addition("engine.Rejection.row", 12, _SPECULATIVE),
+    Addition("operator:jsonb_includes", 12, _NEW_OPERATOR),
+    Addition("operator:zone_named", 12, _NEW_OPERATOR),
+    Addition("operator:zone_or_offset_named", 12, _NEW_OPERATOR),
     Addition("protocol.CommitCertificate.is_speculative", 12, _SPECULATIVE),
     Addition("protocol.KeepPin", 12, "Only a client of level 12 sends it."),
     Addition("routing.Votes.run", 12, _SPECULATIVE),

@@ -11,6 +11,7 @@ import numpy as np
 from crescando.catalog.datatypes import json
 from crescando.catalog.datatypes.registry import DataError
 from crescando.compute.functions.json_parts import COMPARISONS_MAX, containing, has_keys
+from crescando.compute.functions.json_screens import is_ruled_out, screened
 from crescando.compute.functions.json_vectors import has_key
 from crescando.compute.functions.registry import define
 
@@ -63,7 +64,7 @@ def _key(tree: Any, string_key: Callable[[str], bytes]) -> bytes:
     return b"\1" if tree is None else b"\7" if tree else b"\6"
 
 
-@define("json", "jsonb_contains", "@>: jsonb jsonb -> bool", vector=containing)
+@define("json", "jsonb_contains", "_: jsonb jsonb -> bool", vector=containing)
 def _contains(document: str, pattern: str) -> bool:
     """Whether the first document contains the second."""
     tree = json.tree_of(document)
@@ -71,6 +72,12 @@ def _contains(document: str, pattern: str) -> bool:
     if type(tree) is list and not isinstance(part, list | dict):
         part = [part]
     return _includes(tree, part, count(COMPARISONS_MAX + len(document) + len(pattern), -1))
+
+
+@define("json", "jsonb_includes", "@>: jsonb jsonb -> bool", vector=screened)
+def _screened_contains(document: str, pattern: str) -> bool:
+    """Like `jsonb_contains`, but false for an invalid document that lacks a string of the second."""
+    return not is_ruled_out(document, pattern) and _contains(document, pattern)
 
 
 def _spend(budget: Iterator[int]) -> None:

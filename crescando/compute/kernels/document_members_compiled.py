@@ -9,7 +9,7 @@ from crescando.compute.kernels.base import I64, U8, Mask
 from crescando.compute.kernels.documents import MARK_BYTES
 from crescando.compute.kernels.jit import compiled, inlined, readable
 
-_QUOTE, _POINT, _SPACE, _OBJECT, _DIGIT_0, _DIGIT_9 = b'". {09'
+_QUOTE, _POINT, _SPACE, _OBJECT, _DIGIT_0, _DIGIT_9, _BACKSLASH = b'". {09\\'
 
 _SLICES = readable(types.uint8), readable(types.int64), readable(types.int64)
 
@@ -86,4 +86,23 @@ def equal_scalars(heap: U8, starts: I64, lengths: I64, scalar: U8) -> Mask:
             while i < length and heap[start + i] == _DIGIT_0:
                 i += 1
         found[row] = i == length
+    return found
+
+
+@compiled((*_SLICES, readable(types.uint8)))
+def may_spell(heap: U8, starts: I64, lengths: I64, needle: U8) -> Mask:
+    """Return which documents have a backslash, or else three bytes of a needle at their distances."""
+    found, last = np.zeros(len(starts), np.bool_), len(needle) - 1
+    second, next_to_last, final = needle[1], needle[last - 1], needle[last]
+    for row in range(len(starts)):
+        start, hits = starts[row], np.uint8(0)
+        # Without an early exit, the loop is vectorised.
+        for i in range(lengths[row] - last):
+            at = start + i
+            is_match = (heap[np.uint64(at + 1)] == second) & (heap[np.uint64(at + last - 1)] == next_to_last)
+            is_match &= heap[np.uint64(at + last)] == final
+            hits = np.uint8(hits | is_match | (heap[np.uint64(at)] == _BACKSLASH))
+        for i in range(max(lengths[row] - last, 0), lengths[row]):
+            hits = np.uint8(hits | (heap[np.uint64(start + i)] == _BACKSLASH))
+        found[row] = hits != 0
     return found

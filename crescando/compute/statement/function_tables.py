@@ -73,7 +73,7 @@ OPERATORS_BY_MODULE = {
     """,
     "json_comparison": """
         jsonb_canonical jsonb_contained jsonb_contains jsonb_exists jsonb_exists_all jsonb_exists_any
-        jsonb_extreme jsonb_sort_key
+        jsonb_extreme jsonb_includes jsonb_sort_key
     """,
     "json_members": "json_of_members",
     "json_tests": "is_json json_with_unique_keys",

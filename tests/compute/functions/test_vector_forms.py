@@ -133,7 +133,7 @@ LAYOUT = one_of(
 )
 
 CALLS = {
-    **dict.fromkeys(["jsonb_contains", "jsonb_concat"], (DOCUMENT, DOCUMENT)),
+    **dict.fromkeys(["jsonb_contains", "jsonb_includes", "jsonb_concat"], (DOCUMENT, DOCUMENT)),
     **dict.fromkeys(["jsonb_exists_any", "jsonb_exists_all", "jsonb_delete_path"], (DOCUMENT, PATH)),
     **dict.fromkeys(["jsonb_set", "jsonb_insert"], (DOCUMENT, PATH, DOCUMENT, FLAG)),
     **dict.fromkeys(["json_elements", "json_values"], (("json", document), FLAG)),
@@ -246,8 +246,9 @@ def test_a_splice_into_documents_of_any_form_is_found():
         assert first_difference("jsonb_set", 16)[0] is not None
 
 
-def test_containment_agrees_on_parts_of_the_documents():
-    rng, function = Random(0), FUNCTIONS["jsonb_contains"]
+@pytest.mark.parametrize("operator", ["jsonb_contains", "jsonb_includes"])
+def test_containment_agrees_on_parts_of_the_documents(operator):
+    rng, function = Random(0), FUNCTIONS[operator]
 
     def part_of(tree):
         if isinstance(tree, dict):
@@ -260,7 +261,7 @@ def test_containment_agrees_on_parts_of_the_documents():
         if not any(x in each for x in ODD_SCALARS[-4:])
     ]
     values, n_found = column("jsonb", documents), 0
-    test = function.on_values([values.type] * 2)
+    test = FUNCTIONS["jsonb_contains"].on_values([values.type] * 2)
     for each in documents[:100]:
         pattern = jsonb.written(part_of(jsonb.tree_of(each)))
         arguments = [values, column("jsonb", [pattern])]
