@@ -2,7 +2,9 @@
 
 from collections import OrderedDict
 from collections.abc import Hashable
+from dataclasses import dataclass
 
+from crescando.common.heavy_entries import HEAVY_ENTRIES
 from crescando.common.threads import Mutex
 
 UNUSED_MAX = 320
@@ -43,11 +45,17 @@ class Probation:
             return oldest
 
 
+@dataclass(slots=True)
+class _Entry[T]:
+    value: T | None
+    weight: int
+
+
 class RecentCache[T]:
     """Evicts the least recently used entries while their total weight exceeds a limit. It is thread-safe."""
 
     def __init__(self, weight_max: int) -> None:
-        self._entries: OrderedDict[Hashable, tuple[T, int]] = OrderedDict()
+        self._entries: OrderedDict[Hashable, _Entry[T]] = OrderedDict()
         self._weight, self._weight_max, self._lock = 0, weight_max, Mutex()
         self._probation = Probation()
 
@@ -60,16 +68,19 @@ class RecentCache[T]:
         except KeyError:  # Another thread has just evicted it.
             return None
         self._probation.note_use(key)
-        return found[0]
+        return found.value
 
-    def put(self, key: Hashable, value: T, weight: int = 1) -> None:
-        """Add or replace an entry."""
+    def pop(self, key: Hashable, default: None) -> None:
+        """Free the value of an entry, without the lock. Its key is evicted in its turn."""
+        if (found := self._entries.get(key)) is not None:
+            found.value = default
+
+    def put(self, key: Hashable, value: T, weight: int = 1, *, n_bytes: int = 0) -> None:
+        """Add or replace an entry. One that may be large needs an estimate of its size."""
         with self._lock:
-            _, replaced = self._entries.pop(key, (None, 0))
-            if not replaced:
-                _, replaced = self._entries.pop(self._probation.admit(key), (None, 0))
-            self._entries[key] = value, weight
-            self._weight += weight - replaced
+            replaced = self._entries.pop(key, None) or self._entries.pop(self._probation.admit(key), None)
+            self._entries[key] = _Entry(value, weight)
+            self._weight += weight - (replaced.weight if replaced else 0)
             while self._weight > self._weight_max:
-                _, (_, evicted) = self._entries.popitem(last=False)
-                self._weight -= evicted
+                self._weight -= self._entries.popitem(last=False)[1].weight
+        HEAVY_ENTRIES.add(self, key, n_bytes)

@@ -262,7 +262,7 @@ def evict_outdated_plans() -> None:
             for cache in (root.statements, *root.subsession_caches.values()):
                 for key, entry in list(dict.items(cache)):  # Lookups reorder the cache without the lock.
                     if (functions := getattr(entry, "functions", None)) and functions.are_outdated():
-                        evicted.append(cache.pop(key))
+                        evicted.append(cache.pop(key, None))
 
 
 class PreparationObserver(Protocol):

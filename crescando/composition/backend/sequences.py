@@ -233,6 +233,8 @@ class Reserves:
         self.lock = new_mutex()
         self.store = 1 + secrets.randbits(62)
         self.by_key: dict[tuple[int, int], _Reserve] = {}
+        self.n_swept = 0
+        """The size of `by_key` after the reserves of dropped counters were last removed."""
 
 
 class SequenceRequests:
@@ -456,9 +458,31 @@ class SequenceRequests:
             (reserve.session or self)._return_spare(reserve)
             if is_active:
                 self._start_period(reserve)
+            self._forget_dropped()
 
         with suppress(ClosedError):
             self._driver.call_later(RESERVE_S, end)
+
+    def _forget_dropped(self) -> None:
+        """Remove the reserves of dropped counters, once there may be many."""
+        reserves = self.reserves
+        with reserves.lock:
+            if len(known := reserves.by_key.copy()) <= reserves.n_swept + reserves.n_swept // 4:
+                return
+            reserves.n_swept = len(known)
+
+        def on_config(reply: Future[tuple[int, StoreConfig]]) -> None:
+            if reply.exception() is not None:
+                return
+            existing = {(each.table, each.column) for each in reply.result()[1].catalog.counters}
+            with reserves.lock:
+                for key, each in known.items():
+                    is_idle = not (each.is_busy or each.waiting or each.claims or each.returning)
+                    if is_idle and key not in existing and reserves.by_key.get(key) is each:
+                        del reserves.by_key[key]
+                        reserves.n_swept = max(reserves.n_swept - 1, 0)
+
+        _when_done(self._config.layout, on_config)
 
     def _return_spare(self, reserve: _Reserve) -> None:
         with self.reserves.lock:

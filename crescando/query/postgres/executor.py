@@ -369,7 +369,7 @@ class PostgresExecutor:
         _, zone, _, path = CLOCK.get()
         if plan is not None and plan.is_immediate and (clock.zone, clock.path) == (zone, path):
             known = Repeated(translated, plan, catalog, clock, takes_values(translated, parameters))
-            self._plans.cache(key_of(text, parameters), known)
+            self._plans.cache(key_of(text, parameters), known, text)
 
     def _submit(self, statement: Submitted) -> Any:
         dispatcher = statement.dispatcher

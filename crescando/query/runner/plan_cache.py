@@ -16,6 +16,7 @@ from msgspec import Struct, field
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.outages import confirming
 from crescando.client.locks.deadlocks import RUNNING
+from crescando.common.heavy_entries import HEAVY_ENTRIES, statement_bytes
 from crescando.common.lazy import lazy_import
 from crescando.compute.functions import plugins
 from crescando.errors import NotSupportedError, PredicateError, StatementError, TableChangedError
@@ -161,9 +162,10 @@ class PlanCache:
         plan: SqlPlan | None = self.cached(_key(text))
         return plan if plan is not None and plan.catalog is catalog and not plan.functions else None
 
-    def cache(self, key: Hashable, entry: object) -> None:
-        """Add an entry to the statement cache."""
+    def cache(self, key: Hashable, entry: object, text: str) -> None:
+        """Add an entry for a statement to the statement cache."""
         self._dispatcher.cache(key, entry)
+        HEAVY_ENTRIES.add(self._dispatcher.statements, key, statement_bytes(text))
         if (unused := self._probation.admit(key)) is not None:
             with self._home.lock:
                 self._dispatcher.statements.pop(unused, None)
@@ -191,7 +193,7 @@ class PlanCache:
             or (entry.catalog is not catalog and entry.catalog != catalog)
             or (entry.functions and entry.functions.are_outdated())
         ):
-            self.cache(key, entry := _SharedEntry(catalog))
+            self.cache(key, entry := _SharedEntry(catalog), lifted[0])
         entry.catalog = catalog
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):
@@ -208,7 +210,7 @@ class PlanCache:
         plan = LiftedPlan(entry.plan, text, lifted[1], catalog)
         plan.has_recurred = bool(entry.recent)
         if hash(own := _key(text)) in entry.recent.copy():
-            self.cache(own, plan)
+            self.cache(own, plan, text)
         entry.recent.append(hash(own))
         return plan
 
@@ -221,7 +223,7 @@ class PlanCache:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
         # Any other long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys or plan.is_cut else KEY_LENGTH_MAX):
-            self.cache(_key(parsed.source or parsed.text), plan)
+            self.cache(_key(parsed.source or parsed.text), plan, parsed.text)
         return plan
 
     def retrying(

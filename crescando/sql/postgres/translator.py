@@ -6,6 +6,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from crescando.catalog.sources import is_copying
+from crescando.common.heavy_entries import statement_bytes
 from crescando.common.lazy import lazy_import
 from crescando.common.logs import get_logger
 from crescando.errors import PostgresError
@@ -125,14 +126,19 @@ class PostgresTranslator:
             known = self._shapes.get((split.shape, context)) or []
             kept = [each for each in known[: VARIANTS_MAX - 1] if each.translated.is_current(schemas)]
             variants = [Variant(translated, template, split, spans, known), *kept]
-            self._shapes.put((split.shape, context), variants, len(variants))
+            self._shapes.put(
+                (split.shape, context),
+                variants,
+                len(variants),
+                n_bytes=len(variants) * statement_bytes(text),
+            )
             if translated.kind == "query" and not translated.is_locking:
                 # Planning the shared form at once spares the next statement of the shape a second plan.
                 lifted = variants[0].lifted
                 if values := lifted.values_for(split.sources):
                     translated = _sharing(variants[0], text, values, template.statement().build)
         if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
-            self._exact.put((text, context), translated)
+            self._exact.put((text, context), translated, n_bytes=statement_bytes(text))
         return translated
 
     def _bound(

@@ -1,6 +1,7 @@
 """Sequences across stores, interfaces and restarts. The server's tests compare their SQL with PostgreSQL."""
 
 import shutil
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -255,3 +256,19 @@ def test_other_defaults_need_their_sequence(store, columns):
     with pytest.raises(errors.CrescandoError) as caught:
         run(store, f"CREATE TABLE d ({columns})")
     assert caught.value.sqlstate == "42P01"
+
+
+def test_a_dropped_table_leaves_no_reserve(monkeypatch):
+    monkeypatch.setattr("crescando.composition.backend.sequences.RESERVE_S", 0.05)
+    with crescando.open() as store:
+        store.sql("CREATE TABLE kept (id serial PRIMARY KEY); INSERT INTO kept DEFAULT VALUES")
+        for _ in range(40):
+            store.sql("CREATE TABLE stage (id serial PRIMARY KEY, v int)")
+            store.sql("INSERT INTO stage (v) VALUES (1)")
+            store.sql("DROP TABLE stage")
+        reserves, end_s = store._dispatcher.backend.sequences.reserves.by_key, time.monotonic() + 30
+        while len(reserves) > 4 and time.monotonic() < end_s:
+            time.sleep(0.05)
+
+        assert len(reserves) <= 4
+        assert store.sql("INSERT INTO kept DEFAULT VALUES RETURNING id").rows() == [(2,)]

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.client.execution.outages import MISSING_OBJECT
+from crescando.common.heavy_entries import statement_bytes
 from crescando.errors import CrescandoError
 from crescando.sql.postgres.diagnosis import Diagnosis
 from crescando.sql.postgres.resolver import NoTemporarySchemaError
@@ -169,7 +170,9 @@ class Planner:
                 known = (await self.prepare(plan.command.text, given)).parameter_oids
         plan.parameter_oids, plan.is_prepared = tuple([oid or oids.TEXT for oid in known]), True
         if len(text) + len(declared) <= SHORT_LENGTH and plan.translated.kind != "ddl":
-            self._shared.prepared.put((text, declared, plan.zone, plan.path), plan)
+            self._shared.prepared.put(
+                (text, declared, plan.zone, plan.path), plan, n_bytes=statement_bytes(text)
+            )
         return plan
 
     async def may_be_outdated(self, plan: Plan, error: PgError) -> bool:
