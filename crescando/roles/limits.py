@@ -135,7 +135,8 @@ class StorageLimits:
     stage_bytes : int
         Maximum size of the bulk load chunks that have been received but not yet ordered in the log.
     stage_kept_bytes : int
-        Maximum size of the staged chunks that are retained for replicas that missed them.
+        Maximum size of the staged chunks that are retained for replicas that missed them. It is less if the
+        memory limit is below 1 GiB.
     stage_s : float
         Time for which received chunk data is retained, whether ordered or not.
     pins : int

@@ -34,7 +34,7 @@ ROWS_MAX = 65_536
 """Maximum rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
 
 BUFFER_ROWS = 2 * ROWS_MAX
-"""The buffer is flushed near this many rows, at `BUFFER_BYTES`, or near a full chunk for each key range."""
+"""The buffer is flushed near this many rows, at its `bytes_max`, or near a full chunk for each key range."""
 
 BUFFER_BYTES = 32 << 20
 
@@ -74,6 +74,7 @@ class ChunkBuffer:
         """See `CheckedPartitioner.sought_positions`."""
         self._buffered: list[tuple[Column, ...]] = []
         self._n_rows = self.n_bytes = 0
+        self.bytes_max = BUFFER_BYTES
         self.on_rows: Callable[[tuple[Column, ...]], None] | None = None
         """Receives the columns of all rows as they are buffered."""
 
@@ -102,7 +103,7 @@ class ChunkBuffer:
         n_rows_max = min(BUFFER_ROWS, ROWS_MAX * n_ranges)
         # A further batch of this size must fit too. A chunk of its excess would be small, and would need
         # dictionaries of its own.
-        if self._n_rows + len(columns[0]) <= n_rows_max and self.n_bytes < BUFFER_BYTES:
+        if self._n_rows + len(columns[0]) <= n_rows_max and self.n_bytes < self.bytes_max:
             return iter(())
         return self.flush(boundaries)
 

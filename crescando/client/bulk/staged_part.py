@@ -9,7 +9,7 @@ from typing import Self
 import numpy as np
 
 from crescando.catalog.hidden import intended_name
-from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
+from crescando.client.bulk.chunks import BUFFER_BYTES, ChunkBuffer, LoadChunk
 from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.ended_loads import translate_gone
 from crescando.client.bulk.load_plan import NUMBER, RowChecks
@@ -18,7 +18,7 @@ from crescando.client.bulk.repeats import (
     digest_rows,
     total,
 )
-from crescando.client.bulk.room import allowance
+from crescando.client.bulk.room import BUFFER_BYTES_MIN, allowance, buffer_bytes, claim_buffer
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt, plan_of
 from crescando.client.data.intake import TypedRows, convert_rows
@@ -48,7 +48,7 @@ from crescando.roles.protocol.requests import (
 from crescando.schema import DataType, TableSchema
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
-"""Maximum payload in flight per `StagedPart`; beyond it, `write` blocks."""
+"""Maximum payload in flight per `StagedPart`, unless memory is short; beyond it, `write` blocks."""
 
 UNCHECKED_BYTES = 1 << 20
 """What a transaction can stage before it asks storage for its room."""
@@ -89,7 +89,8 @@ class StagedPart:
         self._in_flight: deque[tuple[int, Request, Pending]] = deque()
         self._is_refused = False
         """Whether the last call reported a chunk that was refused for lack of memory."""
-        self._in_flight_bytes = 0
+        self._in_flight_bytes, self._in_flight_max = 0, IN_FLIGHT_BYTES_MAX
+        self._unmeasured_bytes = 0
         self._allowance: float = UNCHECKED_BYTES
         self._digests: list[bytes] = []
         self._n_rows = 0
@@ -155,9 +156,27 @@ class StagedPart:
         steps = allowance(self._dispatcher.backend, name, self._buffer.n_bytes + n_bytes)
         self._allowance = wait(steps, seconds, what=f"the room for {self!r}")
 
+    def _fit_into_process(self, n_bytes: int, timeout_s: float | None) -> None:
+        """Shrink the buffers as the free memory does. Refuse more rows only once the others have left."""
+        self._unmeasured_bytes += n_bytes
+        if self._unmeasured_bytes < BUFFER_BYTES_MIN // 2:
+            return
+        share = buffer_bytes()
+        self._buffer.bytes_max, self._in_flight_max = (
+            min(share, BUFFER_BYTES),
+            min(share, IN_FLIGHT_BYTES_MAX),
+        )
+        if share == BUFFER_BYTES_MIN:
+            while self._in_flight:
+                self._await_oldest(timeout_s)
+            name = intended_name(self._plan.table) or self._plan.table.name
+            claim_buffer(name, min(n_bytes, BUFFER_BYTES_MIN) + self._buffer.n_bytes, self._keep_alive)
+        self._unmeasured_bytes = 0
+
     def _add(self, typed: TypedRows, timeout_s: float | None) -> None:
+        self._fit_into_process(n_bytes := bytes_of_all(typed.columns), timeout_s)
         if self._dispatcher.draft is not None:
-            self._require_room(bytes_of_all(typed.columns), timeout_s)
+            self._require_room(n_bytes, timeout_s)
         borders, digest, stable = (
             self._dispatcher.backend.config.borders(),
             self._row_digest,
@@ -307,7 +326,7 @@ class StagedPart:
                 self._next = self._next_chunk()
             if self._next is None:
                 return True
-            if self._in_flight and self._in_flight_bytes + len(self._next.payload) > IN_FLIGHT_BYTES_MAX:
+            if self._in_flight and self._in_flight_bytes + len(self._next.payload) > self._in_flight_max:
                 first = self._in_flight[0][2]
                 # An error waits for the next call, since `write` has already accepted its rows.
                 if not first.outcome.done() or first.exception() is not None:

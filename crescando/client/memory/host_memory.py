@@ -49,6 +49,12 @@ def check_settings() -> None:
         )
 
 
+def spare_address_space() -> None:
+    """Under ``ulimit``, keep Arrow from reserving a gibibyte at once. It must not have been imported yet."""
+    if any(True for _ in unused_rlimits()):
+        os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
+
+
 def _anonymous_bytes() -> int | None:
     """Return the resident memory without the pages of files, which the system can drop at any time."""
     try:
@@ -63,13 +69,13 @@ def _anonymous_bytes() -> int | None:
 
 
 def limit_bytes() -> int:
-    """Return `VARIABLE`, or else the size of the RAM or the limit of the cgroup, whichever is less."""
+    """Return `VARIABLE`, or else four fifths of the RAM or of the cgroup's limit, whichever is less."""
     return size_in(VARIABLE) or _host_bytes()
 
 
 @cache
 def _host_bytes() -> int:
-    return min([physical_bytes(), *cgroup_limits()])
+    return min([physical_bytes(), *cgroup_limits()]) * 4 // 5  # The rest absorbs what no claim covers.
 
 
 def room() -> Room:

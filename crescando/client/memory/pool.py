@@ -14,7 +14,8 @@ A *claim* is measured against the free memory just before an allocation, and is 
 What is neither reserved nor claimed, as in DuckDB, is left to the *backstop*: when little of the margin
 remains, it revokes the largest query.
 
-Writes reserve nothing, unless they lengthen many values. The margin that queries must leave is theirs.
+Writes reserve nothing, unless they lengthen many values, and loads claim their buffers only when memory is
+short. The margin that queries must leave is theirs.
 """
 
 import gc
@@ -31,6 +32,7 @@ from crescando.client.memory.backstop import Backstop, Watcher
 from crescando.client.memory.entry import SMALL_BYTES as SMALL_BYTES
 from crescando.client.memory.entry import Entry
 from crescando.common.clock import time
+from crescando.common.heavy_entries import HEAVY_ENTRIES
 from crescando.common.threads import new_mutex
 from crescando.compute.statement.row_errors import MEMORY_DENIED as MEMORY_DENIED
 from crescando.compute.statement.row_errors import NO_MEMORY
@@ -539,7 +541,10 @@ def bytes_of(columns: Iterable[Column]) -> int:
     return sum(map(column_bytes, columns))
 
 
+host_memory.spare_address_space()
+
 POOL = MemoryPool(has_thread=True)
+POOL.add_cache(HEAVY_ENTRIES)
 
 if hasattr(os, "register_at_fork"):  # The queries of the parent do not run in the child.
     os.register_at_fork(after_in_child=POOL._reset)

@@ -184,7 +184,9 @@ class Storage:
         self.waiting = self.arrivals.waiting
         self.certifier: Certifier = Certifier(me, self.limits.vote_s, self.waiting, self.reporter, multicast)
         self.feeds = Feeds(self.limits)
-        self.staging = LoadStaging(me, self.limits, put=self.waiting.put_step, fail=self.reporter.refuse)
+        self.staging = LoadStaging(
+            me, self.limits, put=self.waiting.put_step, fail=self.reporter.refuse, memory=self.memory
+        )
         self.transfers = RangeTransfers(
             me,
             self.limits,

@@ -55,6 +55,7 @@ from crescando.roles.protocol.loads import (
     StagingRequest,
 )
 from crescando.roles.protocol.requests import LOAD_REPEAT, load_digest
+from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 from crescando.routing.control import CloseLoad, HaveLoad
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.routing.store import StoreConfig
@@ -90,6 +91,9 @@ Put = Callable[[LoadStep, Shape, int], None]
 
 Attempt = tuple[int, int]
 """A partition number and an attempt number."""
+
+_KEPT_SHARE, _KEPT_BYTES_MIN = 16, 16 << 20
+"""Ordered chunks take at most this share of the memory limit, or else room for two large ones."""
 
 
 class _Buffered(msgspec.Struct):
@@ -153,8 +157,9 @@ class LoadStaging:
         *,
         put: Put,
         fail: Callable[[ProcessId, Failed], None],
+        memory: MemoryGauge,
     ) -> None:
-        self.me = me
+        self.me, self._memory = me, memory
         self._limits = limits
         self._put = put
         self._fail = fail
@@ -319,7 +324,8 @@ class LoadStaging:
 
     def _evict_ordered(self) -> None:
         """Evict the oldest ordered chunks above the limit. They are kept only for replicas that lack them."""
-        excess, dropped = self._ordered_bytes - self._limits.stage_kept_bytes, []
+        affordable = max(self._memory.limit_bytes // _KEPT_SHARE, _KEPT_BYTES_MIN)
+        excess, dropped = self._ordered_bytes - min(self._limits.stage_kept_bytes, affordable), []
         for digest, buffered in self._buffered.items():
             if excess <= 0:
                 break

@@ -32,6 +32,7 @@ from crescando.roles.storage.bulk.staging import (
     RETRY_S,
     LoadStaging,
 )
+from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 from crescando.routing.control import HaveLoad, Winner
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.schema import DataType
@@ -75,6 +76,7 @@ class Host:
             self.limits,
             put=lambda step, shape, n_bytes: self.put.append(step),
             fail=lambda client, failed: self.failed.append(failed),
+            memory=MemoryGauge(self.limits.memory_bytes, self.limits.memory_watermark),
         )
         self.staging.begin(self.layout)
         for peer in (WORKER, DRIVER):
