@@ -15,7 +15,7 @@ EVENTS = "events.jsonl"
 """In a host's folder: when it was stopped and started."""
 
 HISTORY = "history.log"
-"""In a host's folder: the output of its earlier launchers, which delete their logs when they stop."""
+"""In a host's folder: the output of its earlier launchers. Those of 0.8.0 delete their logs."""
 
 LAUNCHER_LOG = ".crescando/crescando/launcher.log"
 STARTED_BY = "started-by.json"
@@ -32,6 +32,7 @@ def save_log(folder):
     if (folder / LAUNCHER_LOG).exists():
         with (folder / HISTORY).open("ab") as history:
             history.write((folder / LAUNCHER_LOG).read_bytes())
+        (folder / LAUNCHER_LOG).write_bytes(b"")
 
 
 def stop(folder):

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.server.lifecycle import EXIT_FAILED, STOP_TIMEOUT_S, make_node, run_node
+from crescando.common.logs import LINE_FORMAT
 from crescando.errors import CrescandoError
 
 
@@ -33,7 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--accept-loss", action="store_true", help="recover although writes may be missing")
     parsed = parser.parse_args(arguments)
     logging.basicConfig(
-        level=logging.WARNING, stream=sys.stderr, format=f"{parsed.name}: %(levelname)s %(name)s: %(message)s"
+        level=logging.WARNING, stream=sys.stderr, format=LINE_FORMAT.replace(" ", f" {parsed.name}: ", 1)
     )
     try:
         node = make_node(

@@ -19,6 +19,7 @@ from contextlib import chdir, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from crescando.common.logs import LINE_FORMAT
 from crescando.errors import SpecError
 
 if TYPE_CHECKING:
@@ -220,7 +221,13 @@ def _up(args: argparse.Namespace) -> int:
         raise SpecError("--found requires --node; omit it to start the whole cluster")
     if args.detach:
         return _up_detached(file, args)
-    launcher = Launcher(file, _print, founds=args.found, replaces=args.replace)
+    is_ready = False
+
+    def report(line: str) -> None:
+        # After the start, a line may be read weeks later.
+        _print(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {line}" if is_ready else line)
+
+    launcher = Launcher(file, report, founds=args.found, replaces=args.replace)
     started_s = time.monotonic()
     with launcher.running():
         if launcher.wait_ready(timeout_s):
@@ -228,6 +235,7 @@ def _up(args: argparse.Namespace) -> int:
             _report_ready(
                 f"{_subject(file)} is ready after {time.monotonic() - started_s:.1f} s{_where(file)}"
             )
+            is_ready = True
             launcher.watch()
     _print(f"{_subject(file)} has stopped")
     return launcher.exit_status
@@ -246,7 +254,7 @@ def _subject(run: ClusterFile | RunRecord) -> str:
 def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> int:
     from crescando.cluster.nodes.server.lifecycle import make_node, run_node
 
-    logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
+    logging.basicConfig(level=logging.WARNING, format=LINE_FORMAT)
     node = make_node(file, args.node, founds=args.found, replaces=args.replace)
     return run_node(
         node,
@@ -282,7 +290,7 @@ def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
     path = folder / LAUNCHER_LOG
     # Append mode, because the log may be truncated while the launcher writes to it.
     with path.open("ab") as log, path.open(errors="replace") as output:
-        log.truncate(0)
+        output.seek(0, os.SEEK_END)  # The lines before are those of earlier runs.
         launcher = subprocess.Popen(
             launcher_command(file, args.timeout, founds=args.found, replaces=args.replace),
             stdin=subprocess.DEVNULL,
@@ -305,13 +313,12 @@ def _up_detached(file: ClusterFile, args: argparse.Namespace) -> int:
             # An interrupted start must not leave a cluster running.
             _stop_launcher(launcher, folder)
             raise
-        # The failed launcher has removed its directory, but its log is still open here.
         sys.stderr.write(output.read())
     return max(launcher.returncode, 0) or 2
 
 
 def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
-    """Stop a launcher and its nodes, and remove the run directory in case the launcher did not."""
+    """Stop a launcher and its nodes, and clear the run directory in case the launcher did not."""
     from crescando.cluster.nodes.launch.run_directory import is_locked, remove
     from crescando.cluster.nodes.server.lifecycle import STOP_TIMEOUT_S
 
@@ -345,7 +352,7 @@ def _down(args: argparse.Namespace) -> int:
 
 
 def _stop_host(running: RunRecord) -> None:
-    """Wait while a host's nodes drain, and show what a detached launcher logs before it deletes its log."""
+    """Wait while a host's nodes drain, and show what a detached launcher logs meanwhile."""
     from crescando.cluster.nodes.launch.run_directory import LAUNCHER_LOG, RUN_ROOT, stop_cluster
 
     with (RUN_ROOT / running.name / LAUNCHER_LOG).open("a+", errors="replace") as log:

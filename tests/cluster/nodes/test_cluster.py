@@ -22,6 +22,7 @@ from crescando.cluster.nodes.launch.run_directory import RunRecord, find_running
 from crescando.errors import CredentialsError, DeadlineError, SessionRefusedError, SpecError
 from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, free_ports, listens, until, write_cluster
+from tests.cluster.nodes.leftovers import besides_logs
 from tests.scale import full_only, scaled
 
 # One cluster for all of them, which change it: they belong to one worker, in their order.
@@ -50,7 +51,7 @@ def file(folder: Path) -> Iterator[ClusterFile]:
         assert running is not None
         assert [pid for pid in (running.pid, *running.nodes.values()) if is_alive(pid)] == []
         assert [seat for seat in file.entries if listens(seat.port)] == []
-        assert sorted(os.listdir(folder)) == ["certs", "cluster.toml"]
+        assert besides_logs(folder) == ["cluster.toml"]
     finally:
         os.chdir(before)
 
@@ -153,7 +154,7 @@ def test_the_same_cluster_is_not_started_twice(
     assert main(["up", "-d", "-f", str(taken)]) == 2
     taken.unlink()
     assert find_running("other") is None
-    assert sorted(os.listdir(folder / ".crescando")) == ["test"]
+    assert besides_logs(folder / ".crescando" / "other") == []
 
 
 def test_killed_processes_are_missed_by_nobody_and_come_back(

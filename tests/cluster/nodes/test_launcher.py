@@ -21,6 +21,7 @@ from crescando.tools.cli import clusters
 from crescando.tools.cli.main import main
 from crescando.types import ProcessId
 from tests.cluster.nodes.clusters import PATIENCE_S, listens, until, write_cluster
+from tests.cluster.nodes.leftovers import besides_logs
 from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
@@ -97,7 +98,7 @@ def test_ctrl_c_leaves_nothing(file: ClusterFile, tmp_path: Path) -> None:
     assert launcher.returncode == 0
     assert output.endswith("the cluster 'test' has stopped\n")
     assert left_of(running, file) == []
-    assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
+    assert besides_logs(tmp_path) == ["cluster.toml"]
 
 
 @full_only
@@ -115,7 +116,7 @@ def test_nodes_end_with_their_launcher_even_if_that_is_killed(file: ClusterFile,
     assert main(["down"]) == 0
     again.communicate(timeout=PATIENCE_S)
     assert left_of(present, file) == []
-    assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
+    assert besides_logs(tmp_path) == ["cluster.toml"]
 
 
 def test_a_node_that_cannot_begin_ends_the_start_with_its_own_words(
@@ -124,7 +125,7 @@ def test_a_node_that_cannot_begin_ends_the_start_with_its_own_words(
     (tmp_path / "certs" / "authority.key.pem").unlink()
     assert main(["up"]) == 2
     assert "crescando certs init" in capsys.readouterr().err
-    assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
+    assert besides_logs(tmp_path) == ["cluster.toml"]
 
 
 def test_a_start_that_takes_too_long_is_ended(
@@ -134,7 +135,7 @@ def test_a_start_that_takes_too_long_is_ended(
 
     assert "not ready after" in capsys.readouterr().err
     assert not any(listens(seat.port) for seat in file.entries)
-    assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
+    assert besides_logs(tmp_path) == ["cluster.toml"]
 
 
 # Launchers of nodes that do nothing.
@@ -180,7 +181,7 @@ def test_the_end_of_its_terminal_ends_a_cluster(file: ClusterFile, idle: str, tm
 
         assert launcher.wait(PATIENCE_S) == 0
     assert left_of(running, file) == []
-    assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
+    assert besides_logs(tmp_path) == ["cluster.toml"]
 
 
 def test_an_interrupt_while_it_is_waited_for_leaves_nothing(
@@ -205,7 +206,7 @@ def test_an_interrupt_while_it_is_waited_for_leaves_nothing(
     assert main(["up", "-d"]) == 130
     assert not is_alive(seen[0].pid)
     assert left_of(seen[0], file) == []
-    assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
+    assert besides_logs(tmp_path) == ["cluster.toml"]
 
 
 def test_a_node_that_hangs_does_not_outlive_its_launcher() -> None:

@@ -113,3 +113,11 @@ def test_monitoring_is_opt_in_and_binds_loopback(tmp_path):
 def test_invalid_settings_are_rejected(tmp_path, settings, message):
     with pytest.raises(SpecError, match=message):
         read(tmp_path, settings)
+
+
+def test_the_alert_rules_use_documented_metrics():
+    docs = Path(__file__).parents[3] / "docs"
+    used = set(re.findall(r"\bcrescando_(\w+)", (docs / "examples/alerts.yml").read_text()))
+
+    assert len(used) > 10
+    assert used <= set(re.findall(r"`(\w+)`", (docs / "reference/monitoring.md").read_text()))

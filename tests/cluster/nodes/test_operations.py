@@ -48,7 +48,7 @@ def cluster(routers, storages, settings="data_dir = ':memory:'"):
     assert main(["up", "-d", "--timeout", str(PATIENCE_S)]) == 0
     with ExitStack() as stack:
         try:
-            # Opened now, because `down` deletes them.
+            # Opened now, because `down` deletes the empty ones.
             logs = [stack.enter_context((RUN_ROOT / "crescando" / f"{x}.log").open()) for x in nodes]
             yield read_cluster_file("cluster.toml"), logged
         finally:
@@ -112,3 +112,17 @@ def test_a_removed_node_leaves_the_cluster_healthy_and_real_trouble_is_reported(
         assert get(port, "/healthz")[0] == 200
 
     assert any("WARNING" in line and "received HTTP" in line for line in logged)
+
+
+def test_logs_have_times_and_outlive_the_cluster():
+    with cluster(1, 1, "") as (file, _):
+        host, port = file.entry("r1").address.rsplit(":", 1)
+        with socket.create_connection((host, int(port))) as probe:
+            probe.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")  # A health check on the wrong port.
+            until(lambda: (RUN_ROOT / "crescando" / "r1.log").stat().st_size, "the router has logged it")
+        os.kill(find_running().nodes["s1"], signal.SIGKILL)
+        until(lambda: "s1 exited" in (RUN_ROOT / "crescando" / "launcher.log").read_text(), "s1 has exited")
+
+    for name, words in ("r1", "r1: WARNING"), ("launcher", "s1 exited"):
+        written = (RUN_ROOT / "crescando" / f"{name}.log").read_text()
+        assert re.search(rf"(?m)^\d{{4}}-\d\d-\d\d \d\d:\d\d:[\d,]+ {words}", written)

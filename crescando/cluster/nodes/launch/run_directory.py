@@ -140,9 +140,16 @@ def take_requests(folder: Path) -> set[str]:
 
 
 def remove(folder: Path) -> None:
-    shutil.rmtree(folder, ignore_errors=True)
-    # This fails if another cluster has a run directory there.
+    """Remove a run directory, except for the logs that are not empty."""
+    for path in list(folder.glob("*")):
+        with suppress(OSError):
+            if path.is_dir():
+                shutil.rmtree(path)
+            elif path.suffix != ".log" or not path.stat().st_size:
+                path.unlink()
+    # This fails if logs remain, or if another cluster has a run directory there.
     with suppress(OSError):
+        folder.rmdir()
         folder.parent.rmdir()
 
 

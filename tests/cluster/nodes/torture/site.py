@@ -279,7 +279,7 @@ class Site:
         return [
             *(f"process {pid} is left" for pid in sorted(self._pids) if is_alive(pid)),
             *(f"{seat.node}'s port {seat.port} is left" for seat in self.file.entries if listens(seat.port)),
-            *(["the record of the run is left"] if (self.folder / ".crescando").exists() else []),
+            *(["the record of the run is left"] if any(self.folder.glob(".crescando/*/run.json")) else []),
         ]
 
 
