@@ -193,7 +193,7 @@ class PlanCache:
             or (entry.catalog is not catalog and entry.catalog != catalog)
             or (entry.functions and entry.functions.are_outdated())
         ):
-            self.cache(key, entry := _SharedEntry(catalog), lifted[0])
+            self.cache(key, entry := _SharedEntry(catalog), text.text)
         entry.catalog = catalog
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):
@@ -210,7 +210,7 @@ class PlanCache:
         plan = LiftedPlan(entry.plan, text, lifted[1], catalog)
         plan.has_recurred = bool(entry.recent)
         if hash(own := _key(text)) in entry.recent.copy():
-            self.cache(own, plan, text)
+            self.cache(own, plan, text.text)
         entry.recent.append(hash(own))
         return plan
 

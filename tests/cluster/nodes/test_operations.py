@@ -115,7 +115,7 @@ def test_a_removed_node_leaves_the_cluster_healthy_and_real_trouble_is_reported(
 
 
 def test_logs_have_times_and_outlive_the_cluster():
-    with cluster(1, 1, "") as (file, _):
+    with cluster(1, 2, "") as (file, _):
         host, port = file.entry("r1").address.rsplit(":", 1)
         with socket.create_connection((host, int(port))) as probe:
             probe.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")  # A health check on the wrong port.

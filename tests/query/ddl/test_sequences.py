@@ -261,7 +261,8 @@ def test_other_defaults_need_their_sequence(store, columns):
 def test_a_dropped_table_leaves_no_reserve(monkeypatch):
     monkeypatch.setattr("crescando.composition.backend.sequences.RESERVE_S", 0.05)
     with crescando.open() as store:
-        store.sql("CREATE TABLE kept (id serial PRIMARY KEY); INSERT INTO kept DEFAULT VALUES")
+        store.sql("CREATE TABLE kept (id serial PRIMARY KEY)")
+        store.sql("INSERT INTO kept DEFAULT VALUES")
         for _ in range(40):
             store.sql("CREATE TABLE stage (id serial PRIMARY KEY, v int)")
             store.sql("INSERT INTO stage (v) VALUES (1)")
