@@ -32,6 +32,7 @@ def _plan_by_kind(context: PlanContext) -> SqlPlan:
     if tree.key in WRITES:
         from crescando.query.writes.planner import plan_write
 
+        context.parsed.own_tree()
         return plan_write(context)
     if tree.key == WRITING_WITH:
         from crescando.query.writes.writing_with import WritingWith

@@ -1,6 +1,7 @@
 """Binds INSERT, UPDATE and DELETE."""
 
 import re
+import weakref
 from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -99,7 +100,10 @@ class WriteBinder(SelectBinder):
                 raise unsupported(what, "Give the table another alias.", position_of(chosen[version]))
             if not is_taken:
                 versions.labels[name], versions.tables[name] = version, _version_columns(schema, version)
-                versions.absences[name] = partial(self._lacks_version, write, schema, alias, version)
+                # The binder holds the scope, and a cycle would keep the whole tree until a full collection.
+                versions.absences[name] = partial(
+                    type(self)._lacks_version, weakref.proxy(self), write, schema, alias, version
+                )
         own.parent = versions
 
     def _lacks_version(

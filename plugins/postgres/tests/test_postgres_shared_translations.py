@@ -242,12 +242,14 @@ def test_new_plans_do_not_evict_those_in_use(calls, monkeypatch):
     assert calls["plans"] == 30 + 1
 
 
-def test_queries_that_never_recur_are_freed_without_a_collection(monkeypatch):
+def test_statements_that_never_recur_are_freed_without_a_collection(monkeypatch):
     def nodes_after(numbers):
         for n in numbers:
             store.sql_nowait(f"SELECT count(*) AS n{n} FROM t WHERE id > 1").result()
             store.sql(f"SELECT a.id AS n{n} FROM t a JOIN t b USING (id) WHERE b.id > 1 GROUP BY 1")
             store.sql(f"SELECT rank() OVER (ORDER BY count(*)) AS n{n} FROM t WHERE id > 1 GROUP BY id")
+            store.sql(f"INSERT INTO t VALUES (1) ON CONFLICT (id) DO NOTHING RETURNING id AS n{n}")
+            store.sql(f"DELETE FROM t WHERE id > 1 RETURNING id AS n{n}")
         return sum(type(each) is Node for each in gc.get_objects())
 
     monkeypatch.setattr(recent, "UNUSED_MAX", 6)
