@@ -14,7 +14,7 @@ from crescando import DataType
 from crescando.catalog.datatypes import intervals
 from crescando.catalog.datatypes.datetimes import EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.catalog.datatypes.intervals import Interval
-from crescando.catalog.datatypes.temporal import patterns
+from crescando.catalog.datatypes.temporal import patterns, zone_names
 from crescando.catalog.datatypes.temporal.from_char import from_char
 from crescando.catalog.datatypes.temporal.units import DAY, HOUR
 from crescando.compute.expressions.local_times import offsets
@@ -159,7 +159,7 @@ def test_replay_and_views_need_no_zone_database(tmp_path, monkeypatch):
             session.sql(f"CREATE VIEW v AS SELECT (at AT TIME ZONE '{NEW_YORK}')::text FROM t")
 
     write_crashed(tmp_path / "db", fill)
-    monkeypatch.delattr(zones, "_read")
+    monkeypatch.delattr(zone_names, "_read")
     with crescando.open(tmp_path / "db") as store:
         assert store.sql("SELECT * FROM v").rows() == [("2024-03-10 12:00:00",)]
 

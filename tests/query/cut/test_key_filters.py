@@ -13,7 +13,7 @@ from crescando.query.execute.interpreter import vectors
 from tests.query.cut.interleaving import before_each_round
 from tests.query.cut.test_cut import assert_same, fetched_columns, fetched_rows
 from tests.scale import quick_cover
-from tests.sql.paths import in_duckdb, with_cut
+from tests.sql.paths import in_duckdb, in_storage, with_cut
 
 TABLES = """
 CREATE TABLE orders (id int PRIMARY KEY, buyer int, code uuid, day date, total numeric, note text);
@@ -132,10 +132,6 @@ REDUCED = {
             "EXISTS (SELECT {} AND array_append(ARRAY[o.id], buyer) @> ARRAY[l.id])",
         )
     },
-    "a computed name of a time zone": (
-        "SELECT extract(hour FROM at AT TIME ZONE ('Asia/' || 'Tokyo')), count(*) FROM lines GROUP BY 1",
-        3,
-    ),
     "correlated groups": (
         "SELECT (SELECT sum(total) FROM lines WHERE units < o.id) FROM orders o WHERE id < 9",
         16,
@@ -172,6 +168,12 @@ def test_a_query_reads_what_it_needs(shop, name):
 
     assert_same(with_cut(shop, query), in_duckdb(shop, query))
     assert fetched_rows(shop, query) <= rows_max
+
+
+def test_storage_resolves_a_computed_name_of_a_time_zone(shop):
+    query = "SELECT extract(hour FROM at AT TIME ZONE ('Asia/' || 'Tokyo')), count(*) FROM lines GROUP BY 1"
+
+    assert_same(in_storage(shop, query), in_duckdb(shop, query))
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
