@@ -104,7 +104,7 @@ def test_an_aggregate_of_long_strings_needs_the_memory_of_a_batch(store):
         "SELECT rpad(name, 50000 + count(*) OVER ()::int) FROM t",
         "UPDATE t SET n = 9 RETURNING rpad(name, 50000)",
         "UPDATE t SET name = rpad(name, 50000)",
-        "CREATE TABLE copied AS SELECT rpad(name, 50000) FROM t",
+        "CREATE TABLE copied AS SELECT DISTINCT rpad(name, 50000) FROM t",
     ],
 )
 @pytest.mark.parametrize("is_in_transaction", [False, True])

@@ -14,7 +14,8 @@ CATALOG = (
 )
 DEFINITIONS = "errors schema spec"
 SERVICES = """
-    certificates types common.lazy common.logs common.text compute.warming locking.messages locking.queues
+    certificates types common.heavy_entries common.lazy common.logs common.text
+    compute.warming locking.messages locking.queues
     client.data.arrow client.data.printing client.data.room client.futures.waiting client.futures.workers
     client.execution.copied_rows client.execution.outages client.execution.sql_types
     client.locks.listing client.locks.questions client.locks.table client.locks.statements.load_locks

@@ -154,7 +154,7 @@ def test_a_document_that_is_stored_as_written_is_normalized_within_a_built_one()
 @pytest.mark.real_thresholds
 def test_a_scan_parses_the_selected_documents_once_for_all_fields(monkeypatch):
     parsed, sizes = json_outlines.parsed, []
-    monkeypatch.setattr(json_outlines, "parsed", lambda x: sizes.append(len(x.starts)) or parsed(x))
+    monkeypatch.setattr(json_outlines, "parsed", lambda x: sizes.extend(x.lengths) or parsed(x))
     with using("numba"), crescando.open() as store:
         store.sql("CREATE TABLE t (id int PRIMARY KEY, d jsonb)")
         built = "jsonb_build_object('a', i, 'b', -i, 'c', repeat('x', 80))"
@@ -162,7 +162,7 @@ def test_a_scan_parses_the_selected_documents_once_for_all_fields(monkeypatch):
         query = """SELECT sum((d ->> 'a')::int), min((d -> 'b')::numeric), count(d ->> 'c')
             FROM t WHERE id BETWEEN 5000 AND 5999"""
         assert store.sql(query).rows() == [(sum(range(5000, 6000)), -5999, 1000)]
-    assert sum(sizes) == 1000
+    assert sum(size > 80 for size in sizes) == 1000  # The cast to numeric also checks its short members.
 
 
 @pytest.mark.parametrize("formats", [[], [1]], ids=["text", "binary"])

@@ -224,4 +224,4 @@ def test_the_series_of_all_rows_advance_together(store):
     query = "SELECT count(m) FROM t, generate_series(at, at + interval '2 months', '1 month') m"
     with patch.object(series, "shifted", side_effect=series.shifted) as shifted:
         assert store.sql(query).rows() == [(3 * (N_ROWS - N_ROWS // 17),)]
-    assert shifted.call_count == 3
+    assert shifted.call_count in (3, 9)  # Once for each element, in each storage process.

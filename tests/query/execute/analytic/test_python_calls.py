@@ -161,7 +161,7 @@ class TestCalls:
         assert calls_per_row(path, f"SELECT {outputs} FROM $t r GROUP BY id / 3") < 0.25
 
     def test_a_function_without_a_vectorised_form_is_detected(self, calls_per_row, path):
-        assert calls_per_row(path, "SELECT to_hex(id) FROM $t") > 0.9
+        assert calls_per_row(path, "SELECT similar_to_escape(id::text) FROM $t") > 0.9
 
 
 def in_the_interpreter(store, query):
