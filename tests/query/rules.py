@@ -108,6 +108,10 @@ _OBSERVED_ELSEWHERE = {
     "splits.GroupsBelow": _split(lambda rule, _: rule is splits.GroupsBelow),
     "splits.PartialGroupsBelow": _split(lambda rule, _: rule is splits.PartialGroupsBelow),
     "splits.RowsBelow": _split(lambda rule, _: rule is splits.RowsBelow),
+    "splits._with_lower_arrays": (
+        "rewrite.splits.RowsBelow._with_lower_arrays",
+        _if(lambda new, _, old: new is not old),
+    ),
     "reads restricted by keys": ("cut.parts.Parts.restricted", _RETURNS),
     "writes restricted by keys": (
         "writes.join_keys.RestrictedQuery._restricted",
