@@ -67,7 +67,8 @@ if TYPE_CHECKING:
     from crescando.client.scalar_functions import ScalarFunction, create_function, drop_function
     from crescando.client.table import Table
     from crescando.client.write_batch import WriteBatch
-    from crescando.cluster.backups.backup import backup, restore
+    from crescando.cluster.backups.backup import backup, list_backups
+    from crescando.cluster.backups.restore import restore
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
     from crescando.cluster.session.interactive import SerializableTransaction
@@ -143,6 +144,7 @@ __all__ = [
     "export_file",
     "expr",
     "functions",
+    "list_backups",
     "lit",
     "load_file",
     "open",
@@ -173,7 +175,8 @@ _EXPORTS = {
     "cluster.embedded": "open",
     "cluster.remote": "connect connect_async",
     "catalog.datatypes.intervals": "Interval",
-    "cluster.backups.backup": "backup restore",
+    "cluster.backups.backup": "backup list_backups",
+    "cluster.backups.restore": "restore",
     "expressions.binder.arguments": "expr",
     "expressions.expression": "Expr col lit param",
     "files": "export_file load_file",

@@ -183,6 +183,7 @@ class Processes:
                     **hosted.engine.statistics(),
                     **direct.get(me, DirectTotals()).counters(),
                     "pins": len(core.pins),
+                    "backup_time": core.pins.backup_time,
                     "queued": core.n_queued,
                     "commits": core.certifier.n_commits,
                     "aborts": core.certifier.n_aborts,

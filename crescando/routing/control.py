@@ -460,12 +460,15 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
         Whether it serves transactions. Such a pin is not measured for parts, and yields memory to others.
     load : LoadId or None
         An open load into the only table, whose staged rows are pinned instead; see `engine.staged_pins`.
+    salt : bytes
+        Random bytes if the holders are to list their blocks for a backup; see `engine.storage.row_blocks`.
     """
 
     tables: tuple[int, ...]
     lease_s: float
     is_transactional: bool = False
     load: LoadId | None = None
+    salt: bytes = b""
 
 
 class Sync(msgspec.Struct, frozen=True, array_like=True, tag="sync"):

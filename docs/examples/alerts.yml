@@ -53,6 +53,10 @@ groups:
         expr: crescando_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}
         annotations: {summary: "The certificate of {{ $labels.node }} expires soon. Run crescando certs rotate."}
+      - alert: CrescandoBackupOld
+        expr: min(crescando_backup_age_seconds) > 26 * 3600 or absent_over_time(crescando_backup_age_seconds[26h])
+        labels: {severity: warning}
+        annotations: {summary: "No backup has been completed for more than a day."}
       - alert: CrescandoUpgradePending
         expr: crescando_upgrade_pending == 1
         for: 1d

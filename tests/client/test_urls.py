@@ -9,7 +9,13 @@ from crescando import dbapi
 from crescando.errors import CrescandoError
 from crescando.tools.cli.main import main
 
-URLS = "s3://backups/monday", Path("ftp://127.0.0.1:1/monday"), "dbfs:/monday", "zip::file:///monday"
+URLS = (
+    Path("s3://backups/monday"),
+    "mock://monday",
+    Path("ftp://127.0.0.1:1/monday"),
+    "dbfs:/monday",
+    "zip::file:///monday",
+)
 
 
 @pytest.mark.parametrize("url", URLS)

@@ -5,7 +5,7 @@ import random
 import pytest
 
 import crescando
-from crescando.cluster.backups import backup
+from crescando import backup, restore
 from crescando.errors import RefusedError, SqlError, UnknownTableError
 from crescando.query import view_renaming
 from crescando.query.ddl.rendering import create_view_statement
@@ -297,12 +297,12 @@ def test_views_survive_reopening_and_a_restore(tmp_path):
         store.table("u").rename_column("a", "z")
         store.sql("ALTER VIEW v0 RENAME TO w")
         expected = state(store)
-        backup.backup(store, tmp_path / "backup")
+        backup(store, tmp_path / "backup")
     statement, _, rows = expected["v1"]
     assert "FROM w" in statement
     assert rows == [(1, None), (10, "x"), (20, "y")]
     with crescando.open(tmp_path / "db") as store:
         assert state(store) == expected
     with crescando.open() as store:
-        backup.restore(store, tmp_path / "backup")
+        restore(store, tmp_path / "backup")
         assert state(store) == expected

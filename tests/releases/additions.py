@@ -8,6 +8,7 @@ from tests.releases.compatibility import Addition
 _FOLLOWED = "A follower stores it in the catalog as a named field, which an older server ignores."
 _SPECULATIVE = "Only a client of level 12 sends speculative commits, and older processes ignore the field."
 _ANSWERS = "Only a client of level 12 sets it, and asks for parts. An older one ignores the field."
+_BLOCKS = "An older node lists no blocks, and a backup then reads whole parts from all replicas of the table."
 _NEW_OPERATOR = "Only a client of level 12 sends it, and no definition in the catalog has it."
 
 ADDITIONS = [
@@ -24,6 +25,8 @@ ADDITIONS = [
     Addition(
         "client.LockQuestion.waited_s", 12, "An older client ignores it, and treats the request as new."
     ),
+    Addition("format.File.origin", 12, "An older restore ignores it."),
+    Addition("format.File.sha256", 12, "An older restore ignores it."),
     Addition("locking.Answer.error", 12, _ANSWERS),
     Addition("locking.Answer.is_partial", 12, _ANSWERS),
     Addition("engine:Matches", 12, "It is the reply of a kernel, and never leaves its process."),
@@ -33,6 +36,10 @@ ADDITIONS = [
     Addition("operator:zone_or_offset_named", 12, _NEW_OPERATOR),
     Addition("protocol.CommitCertificate.is_speculative", 12, _SPECULATIVE),
     Addition("protocol.KeepPin", 12, "Only a client of level 12 sends it."),
+    Addition("protocol.FetchPinned.block", 12, _BLOCKS),
+    Addition("protocol.PinHolding.blocks", 12, _BLOCKS),
+    Addition("protocol.ReleasePin.backup_time", 12, "An older node ignores it, and has no such metric."),
+    Addition("routing.Pin.salt", 12, _BLOCKS),
     Addition("routing.Votes.run", 12, _SPECULATIVE),
     Addition("protocol.Revoke", 12, "The command reports the host of an older node instead of sending it."),
     Addition("query:dict[str,Any]", 12, "It reads the options of a partitioner in SQL, and is never sent."),

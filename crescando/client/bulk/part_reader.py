@@ -83,6 +83,7 @@ class PartReader:
     """One read of one part, with failover. The first of `_owners` is the replica in use.
 
     If it `is_stream`, it holds no page back, and waits for a slow scan instead of trying another replica.
+    A stream of one `block` (see `PinHolding.blocks`) fails where others would change to another replica.
 
     Attributes
     ----------
@@ -101,10 +102,11 @@ class PartReader:
         timeout_s: float,
         *,
         is_stream: bool = False,
+        block: int | None = None,
     ) -> None:
         self._dispatcher, self._ticket, self._part, self._shape = dispatcher, ticket, part, request.shape
         self._encoded = request.shape.encode(), encode_parameters(request.shape, request.parameters)
-        self._timeout_s, self._is_stream = timeout_s, is_stream
+        self._timeout_s, self._is_stream, self._block = timeout_s, is_stream, block
         self._is_join = isinstance(request.shape, JoinShape)
         self._number = int.from_bytes(dispatcher.nonce()[:7], "little") + 1
         self._owners = list(part.owners)
@@ -125,7 +127,8 @@ class PartReader:
 
     def _new_tally(self) -> _Tally:
         # One replica returns the rows of a table in the same order each time.
-        return _Tally(self._number if self._is_join or len(self._part.owners) > 1 else None)
+        may_fail_over = len(self._part.owners) > 1 and self._block is None
+        return _Tally(self._number if self._is_join or may_fail_over else None)
 
     def _check_query(self) -> None:
         """Raise if the query of a stream is cancelled. Other readers complete the page that they await."""
@@ -142,7 +145,14 @@ class PartReader:
             parameters = encode_parameters(self._shape, ())
         place = self._strip, self._offset
         fetch = FetchPinned(
-            self._ticket.pin, shape, parameters, part.key_range, part.n_strips, *place, self._number
+            self._ticket.pin,
+            shape,
+            parameters,
+            part.key_range,
+            part.n_strips,
+            *place,
+            self._number,
+            self._block,
         )
         self._fetched = self._dispatcher.backend.snapshots.ask(self._owners[0], fetch)
 
@@ -201,7 +211,8 @@ class PartReader:
         while not isinstance(reply := self._reply(deadline), PinnedRows):
             owner = self._owners[0]
             self._faults[owner] = reply.text
-            if reply.kind == "busy" and self._yielded.n_rows and deadline.left_s():
+            has_begun = self._yielded.n_rows or self._block is not None
+            if reply.kind == "busy" and has_begun and deadline.left_s():
                 time.sleep(RETRY_S)  # Another replica would have to repeat those rows.
             elif reply.kind != "restarted":
                 if trying is None and reply.kind != "busy":
@@ -272,7 +283,7 @@ class PartReader:
             self._gone.add(owner)
         left = [each for each in self._owners if each not in self._gone]
         tried = all(each in self._faults for each in left)
-        if not left or (tried and not deadline.left_s()):
+        if not left or (tried and not deadline.left_s()) or (self._block is not None and left != [owner]):
             raise SnapshotExpiredError("; ".join(self._faults.values()))
         self._owners.append(self._owners.pop(0))
         while self._owners[0] in self._gone:

@@ -82,6 +82,9 @@ class Pinned:
     _kept: PinReplicas | None = None
     """The session keeps the pin while this exists."""
 
+    _backup_time = 0
+    """See `ReleasePin.backup_time`."""
+
     def __init__(
         self,
         dispatcher: Dispatcher,
@@ -178,7 +181,7 @@ class Pinned:
             self._is_closed = True
             if self._kept is not None:
                 release_pin(self._dispatcher, self._kept)
-            release = ReleasePin(self.ticket.pin)
+            release = ReleasePin(self.ticket.pin, self._backup_time)
             _broadcast(self._dispatcher, self.ticket.holders, release, timeout_s, CLOSE_TIMEOUT_S)
 
     def __enter__(self) -> Self:
@@ -235,7 +238,7 @@ def pin(
 
 
 def pin_all(dispatcher: Dispatcher) -> Pinned:
-    """Pin exactly the tables that exist at the pin's position; raises `SpecError` if there are none."""
+    """Pin all tables for a backup, and list their blocks; raises `SpecError` if there are none."""
     dispatcher.check_entry()
     return _pin(dispatcher, (), None, _Deadline(dispatcher, None, "the request to pin all tables"))
 
@@ -251,7 +254,7 @@ def _try_to_pin(
     dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float | None, deadline: _Deadline
 ) -> Pinned:
     backend = dispatcher.backend
-    taken = backend.snapshots.pin(ids, lease_s or LEASE_S_DEFAULT)
+    taken = backend.snapshots.pin(ids, lease_s or LEASE_S_DEFAULT, b"" if ids else dispatcher.nonce())
     try:
         replicas, members = deadline.wait(taken), deadline.wait(backend.config.holders())
         replicas.is_kept = lease_s is None

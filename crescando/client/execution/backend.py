@@ -289,7 +289,7 @@ class Snapshots(Protocol):
         """
 
     @ordered
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
+    def pin(self, tables: tuple[int, ...], lease_s: float, salt: bytes = b"") -> Future[PinReplicas]:
         """Pin the tables with these catalog ids for any session; done when the pin is stable."""
 
     def confirm(self, pin: PinReplicas) -> Future[Any]:

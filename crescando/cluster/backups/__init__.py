@@ -1,4 +1,4 @@
 """Online backup and restore, which use a store through its client API.
 
-Reading order: backup, parquet, routing_state.
+Reading order: backup, units, parquet, series, folders, restore, copies, routing_state, requests.
 """

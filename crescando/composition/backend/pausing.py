@@ -133,14 +133,14 @@ class _PausingSnapshots(SnapshotRequests):
         self._streams: list[WeakMethod[Callable[[], bool]]] = []
         """See `before_handover`. The loop's lock guards the list."""
 
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
+    def pin(self, tables: tuple[int, ...], lease_s: float, salt: bytes = b"") -> Future[PinReplicas]:
         thread = get_ident()
 
         def record(pin: PinReplicas) -> PinReplicas:
             self._pins[pin.id] = thread
             return pin
 
-        return then(self._pause.start_or_defer(partial(super().pin, tables, lease_s)), record)
+        return then(self._pause.start_or_defer(partial(super().pin, tables, lease_s, salt)), record)
 
     def ask(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         self.note_read()

@@ -89,11 +89,11 @@ class SnapshotRequests:
     def before_handover(self, method: Callable[[], bool]) -> None:
         """Do nothing, since only a shared directory is handed over."""
 
-    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinReplicas]:
+    def pin(self, tables: tuple[int, ...], lease_s: float, salt: bytes = b"") -> Future[PinReplicas]:
         """Pin tables for the holders of a ticket; the message's sequence number identifies the pin."""
         pins: list[PinId] = []
         stable = self._config.order(
-            Pin(tables, lease_s), lambda number: pins.append(PinId(self._driver.core.me, number))
+            Pin(tables, lease_s, salt=salt), lambda number: pins.append(PinId(self._driver.core.me, number))
         )
         return then(stable, lambda _: PinReplicas(pins[-1], lease_s))
 

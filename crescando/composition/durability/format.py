@@ -502,7 +502,10 @@ class OpenLoad(Struct, frozen=True):
 
 
 class File(Struct, frozen=True):
-    """A Parquet file of a backup or an older checkpoint; `load` is empty unless its rows are staged."""
+    """A Parquet file of a backup or an older checkpoint; `load` is empty unless its rows are staged.
+
+    A later backup shares the file if its rows have the same `origin`, or its bytes the same `sha256`.
+    """
 
     name: str
     table: int
@@ -511,6 +514,8 @@ class File(Struct, frozen=True):
     rows: int
     size: int
     crc32: int
+    origin: str = ""
+    sha256: str = ""
 
 
 class Extent(Struct, frozen=True, array_like=True, gc=False):

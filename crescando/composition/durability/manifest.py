@@ -15,15 +15,20 @@ class _Envelope(msgspec.Struct):
     checkpoint: msgspec.Raw
 
 
+def encode_manifest(manifest: stored.Manifest) -> bytes:
+    """Return the content of a manifest's file."""
+    body = msgspec.json.encode(manifest)
+    return msgspec.json.encode(_Envelope(crc32(body), msgspec.Raw(body)))
+
+
 def write_manifest(disk: Disk, folder: str, manifest: stored.Manifest) -> None:
     """Make a checkpoint the current one."""
-    body = msgspec.json.encode(manifest)
-    disk.write(f"{folder}/{MANIFEST}", msgspec.json.encode(_Envelope(crc32(body), msgspec.Raw(body))))
+    disk.write(f"{folder}/{MANIFEST}", encode_manifest(manifest))
 
 
-def read_manifest(source: ReadableDisk, folder: str) -> stored.Manifest:
-    """Return the current checkpoint's manifest; raises `DiskError` if it is damaged."""
-    path = f"{folder}/{MANIFEST}"
+def read_manifest(source: ReadableDisk, folder: str, name: str = MANIFEST) -> stored.Manifest:
+    """Return the current checkpoint's manifest, or a named one; raises `DiskError` if it is damaged."""
+    path = f"{folder}/{name}"
     try:
         envelope = msgspec.json.decode(source.read(path), type=_Envelope)
         if crc32(bytes(envelope.checkpoint)) != envelope.crc32:

@@ -27,12 +27,15 @@ from crescando.engine.scan.generations import Generations, PendingScan
 from crescando.engine.scan.programs.binding import RowSink
 from crescando.engine.scan.programs.execution import Execution
 from crescando.engine.scan.programs.states import TableState
+from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.table import ScanTable
 from crescando.engine.table_versions import TableVersion, TableVersions
 from crescando.engine.validate import columns_of, terms_of
 from crescando.errors import QueryMemoryError, StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
+
+_Part = tuple[Segment, KeyRange]
 
 
 class SnapshotReader(Protocol):
@@ -124,6 +127,16 @@ def _stop(reader: SnapshotReader | None, again: Callable[[], None]) -> bool:
     return not generations.pending
 
 
+def _parts(table: ScanTable, key_range: KeyRange) -> list[_Part]:
+    """Return the segments that may have rows in a key range, each with its own range."""
+    return [
+        (segment, owned)
+        for owned, segments in zip(table.ranges, table.segments, strict=True)
+        if coverage((key_range,), owned) != NONE
+        for segment in segments
+    ]
+
+
 class PinSource(Protocol):
     """What a pin uses of the engine that created it."""
 
@@ -150,6 +163,8 @@ class ScanPin:
         self._is_streamed = self._is_narrowed = False
         self._joined: set[int] = set()
         """The tables of the joins that are read in pages. Their programs refer to all columns."""
+        self._blocks: dict[tuple[int, KeyRange], list[tuple[_Part, range]]] = {}
+        """What `list_blocks` has listed, by table and key range."""
 
     def begin_streaming(self) -> None:
         """See `StreamedTables.begin_streaming`."""
@@ -186,6 +201,39 @@ class ScanPin:
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
     ) -> StreamingRead:
         """Validate and start a read of one key range."""
+        return self._read(shape, parameters, key_range, n_strips, None)
+
+    def list_blocks(self, table: int, key_range: KeyRange, salt: bytes) -> tuple[bytes, ...]:
+        """See `BlockedTables.list_blocks`."""
+        from crescando.engine.storage.row_blocks import blocks_of
+
+        parts, stamps = _parts(self._versions[table].snapshot.table, key_range), []
+        n_later = sum(segment.n_rows for segment, _ in parts)
+        blocks = self._blocks[table, key_range] = []
+        for number, (segment, owned) in enumerate(parts):
+            n_later -= segment.n_rows
+            for block in blocks_of(segment, b"%b %d %d %d" % (salt, table, key_range.low, number), n_later):
+                stamps.append(block.stamp)
+                blocks.append(((segment, owned), block.rows))
+        return tuple(stamps)
+
+    def read_block(
+        self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, block: int
+    ) -> StreamingRead:
+        """See `BlockedTables.read_block`."""
+        blocks = self._blocks.get((shape.table, key_range), ())
+        if not 0 <= block < len(blocks) or isinstance(shape, JoinShape):
+            raise StatementError("the pin has no such block")
+        return self._read(shape, parameters, key_range, 1, blocks[block])
+
+    def _read(
+        self,
+        shape: Shape,
+        parameters: tuple[Any, ...],
+        key_range: KeyRange,
+        n_strips: int,
+        block: tuple[_Part, range] | None,
+    ) -> StreamingRead:
         from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
         from crescando.engine.scan.bulk.pinned import ScanPinnedRead
 
@@ -197,11 +245,10 @@ class ScanPin:
         operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
         if isinstance(shape, JoinShape):
             return self._read_join(shape, operation, n_strips)
-        planned, ranges = engine._plan(shape, table), table.ranges
+        planned = engine._plan(shape, table)
         plan = check_pinned_read(shape, parameters, table.schema, planned, key_range, n_strips)
-        chosen = [index for index, owned in enumerate(ranges) if coverage((key_range,), owned) != NONE]
-        parts = [(segment, ranges[index]) for index in chosen for segment in table.segments[index]]
-        return ScanPinnedRead(table, parts, plan, operation, n_strips, engine._evaluator)
+        parts, rows = (_parts(table, key_range), None) if block is None else ([block[0]], block[1])
+        return ScanPinnedRead(table, parts, plan, operation, n_strips, engine._evaluator, rows)
 
     def _read_join(self, shape: JoinShape, operation: Operation, n_strips: int) -> StreamingRead:
         from crescando.engine.scan.bulk.pinned_join import JoinPinnedRead

@@ -14,7 +14,7 @@ Invariants:
 - Ends ignore NULL, but include deleted rows.
 - A segment and its snapshots share one `Zones` until a row moves or a column's codes change.
 
-Checkpoints also use the versions, to find the columns that have changed.
+Checkpoints also use the versions, to find the columns that have changed, and backups to find the rows.
 """
 
 from collections.abc import Iterable
@@ -55,6 +55,8 @@ class Zones:
         """A token for the order of the rows. The next `Zones` inherits it, unless rows have moved."""
         self.identity = object()
         """A token for this object, which a cache can use as a key without keeping the ends in memory."""
+        self.label = b""
+        """A name that no other `Zones` of this process has had, once a backup has assigned one."""
         self._computed: dict[tuple[int, int], _Computed] = {}
         """The cached ends, by column and depth."""
         self._updated: dict[int, dict[int, int]] = {}
@@ -78,6 +80,15 @@ class Zones:
     def updated_since(self, column: int, version: int) -> list[int]:
         """Return the zones in which a later version of a column may differ."""
         return [zone for zone, last in self._updated.get(column, {}).copy().items() if last > version]
+
+    def ages(self, n_rows: int) -> I64:
+        """Return a number for each zone of the first `n_rows` rows, which every update of the zone raises."""
+        ages = np.zeros(-(-n_rows // ZONE_ROWS), np.int64)
+        for updated in self._updated.values():
+            zones, versions = (np.fromiter(each, np.int64) for each in (updated, updated.values()))
+            is_inside = zones < len(ages)
+            ages[zones[is_inside]] += versions[is_inside]
+        return ages
 
     def has_bounds(self, column: int) -> bool:
         """Return whether any version of a column has cached bounds, which are then cheap to refresh."""

@@ -164,6 +164,9 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
         The ids of the pinned tables that it stores, but whose reads the routing Config sends elsewhere.
     routing_state : bytes
         The routing plug-in's state at `position`, for backups; empty unless it derives from `BaseConfig`.
+    blocks : tuple of tuple of tuple of bytes
+        For backups, the stamps of its blocks of rows, by table and then by key range. Two blocks of one
+        process with equal stamps have the same rows. It is empty if the engine has no blocks.
     """
 
     position: int
@@ -175,6 +178,7 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     is_readable: bool = False
     avoided: tuple[int, ...] = ()
     routing_state: bytes = b""
+    blocks: tuple[tuple[tuple[bytes, ...], ...], ...] = ()
 
 
 class PinReplicas:
@@ -279,7 +283,8 @@ class FetchPinned(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     """Requests the next rows of a part, starting at `strip` and `offset`; see `engine.base.PinnedRead`.
 
     `shape` and `parameters` are the read, encoded by `compute.statement.shape`. A client that numbers its
-    reads in `reader` needs to send the parameters of a join only with the first request.
+    reads in `reader` needs to send the parameters of a join only with the first request. `block` restricts
+    the read to one of the key range's `PinHolding.blocks`.
     """
 
     pin: PinId
@@ -290,6 +295,7 @@ class FetchPinned(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     strip: int
     offset: int
     reader: int = 0
+    block: int | None = None
 
 
 class RenewPin(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
@@ -307,9 +313,10 @@ class KeepPin(msgspec.Struct, frozen=True, array_like=True, tag="keep"):
 
 
 class ReleasePin(msgspec.Struct, frozen=True, array_like=True, tag="release"):
-    """Releases a pin."""
+    """Releases a pin. If a backup of it is complete, `backup_time` is its time in seconds since 1970."""
 
     pin: PinId
+    backup_time: int = 0
 
 
 class NarrowPin(msgspec.Struct, frozen=True, array_like=True, tag="narrow"):

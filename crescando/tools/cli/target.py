@@ -31,16 +31,31 @@ def add_target(parser: argparse.ArgumentParser, *, required: bool = True) -> Non
         help="a data directory or a crescando:// URL"
         + ("" if required else " (default: a temporary store in memory)"),
     )
-    for name, metavar, default, meaning in _URL_OPTIONS:
-        group.add_argument(
-            f"--{name}", metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})"
-        )
+    add_url_options(group)
     group.add_argument(
         "--timeout",
         type=seconds,
         metavar="SECONDS",
         help="seconds to wait for each operation (default: as long as the store responds)",
     )
+
+
+def add_url_options(parser: Any) -> None:
+    """Add the options that accompany a cluster's URL to a parser or one of its groups."""
+    for name, metavar, default, meaning in _URL_OPTIONS:
+        parser.add_argument(
+            f"--{name}", metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})"
+        )
+
+
+def check_url_options(args: argparse.Namespace, target: str) -> None:
+    """Raise `SpecError` if one of those options is set although the target is not a URL."""
+    for name, _, default, _ in _URL_OPTIONS:
+        if "://" not in target and getattr(args, name) != default:
+            # Without its scheme, a cluster's address would become a local directory.
+            raise SpecError(
+                f"--{name} applies only to a cluster; omit it, or pass --db crescando://HOST:PORT"
+            )
 
 
 def is_missing(target: str) -> bool:
@@ -65,12 +80,7 @@ def open_target(
 
     target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S_DEFAULT)
     options: dict[str, Any] = {"timeout_s": timeout_s, "atomic_statements": atomic_statements}
-    for name, _, default, _ in _URL_OPTIONS:
-        if "://" not in target and getattr(args, name) != default:
-            # Without its scheme, a cluster's address would become a local directory.
-            raise SpecError(
-                f"--{name} applies only to a cluster; omit it, or pass --db crescando://HOST:PORT"
-            )
+    check_url_options(args, target)
     opened: Any
     if "://" in target:
         opened = crescando.connect(

@@ -14,7 +14,7 @@ from postgres_source_strings import Queries, dashboard_statements, schema, shop
 
 import crescando
 from benchmarks.dashboards.answers import are_same
-from crescando.cluster.backups.backup import backup, restore
+from crescando import backup, restore
 from crescando.errors import StatementError
 from crescando.expressions.expression import call, col
 from crescando.spec import ClusterSpec

@@ -11,7 +11,7 @@ from crescando_postgres.follow.definitions import contents
 from postgres_pair import PARTED, UNMERGED, Pair, rows, served
 
 import crescando
-from crescando.cluster.backups.backup import backup, restore
+from crescando import backup, restore
 from crescando.routing.rubberband.config import Rubberband
 from tests.cluster.nodes.clusters import until
 from tests.scale import quick_cases, scaled

@@ -19,11 +19,11 @@ from msgspec.structs import replace
 from postgres_mirror_source import INT, STRING, convert, create, stored, table
 
 import crescando
+from crescando import backup, restore
 from crescando.catalog.names import EXTENDED_KEY
 from crescando.catalog.namespaces import namespaces_of
 from crescando.client.transactions.atomic.guarded import guarded_write
 from crescando.client.transactions.buffer.layout import TableLayout
-from crescando.cluster.backups.backup import backup, restore
 from crescando.errors import (
     ClosedError,
     ConstraintError,

@@ -16,7 +16,7 @@ from test_postgres_dump import new_database, run
 from test_postgres_two_servers import servers  # noqa: F401
 
 import crescando
-from crescando.cluster.backups.backup import backup, restore
+from crescando import backup, restore
 from crescando.query import usage
 from tests.scale import full_only, quick_cases
 from tests.system import needs

@@ -15,7 +15,8 @@ import pyarrow.parquet as pq
 import pytest
 
 import crescando
-from crescando.cluster.backups import backup as backups
+from crescando.cluster.backups import restore as restores
+from crescando.cluster.backups.units import TableUnits
 from crescando.composition.backend.snapshots import SnapshotRequests
 from crescando.composition.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError
@@ -60,8 +61,8 @@ def test_nothing_is_overwritten(saved):
         store.create_table("events", like={"k": [1]}, primary_key="k").insert({"k": 5}).result()
         with pytest.raises(SpecError, match="'events' already exists"):
             crescando.restore(store, saved)
-        with pytest.raises(DiskError, match="already holds"):
-            crescando.backup(store, saved)
+        with pytest.raises(DiskError, match="already holds a store"):
+            crescando.backup(store, saved.with_name("db"))
         assert sample.contents(store) == {"events": [(5,)]}
 
 
@@ -158,8 +159,7 @@ def test_backups_during_ddl_restore_to_states_that_existed(tmp_path):
 
 @full_only
 def test_ddl_checker_notices_a_missing_row(tmp_path, monkeypatch):
-    read = crescando.Session.read_pinned
-    monkeypatch.setattr(crescando.Session, "read_pinned", lambda *x: itertools.islice(read(*x), 0))
+    monkeypatch.setattr(TableUnits, "read", lambda *_: ())
     with crescando.open() as store, pytest.raises(AssertionError, match="no state at position"):
         back_up_during_ddl(store, tmp_path, 15, seed=1)
 
@@ -268,7 +268,7 @@ def test_backup_of_a_full_store_restores_under_its_limit(tmp_path, tables, size)
 
 
 def test_restore_that_does_not_fit_leaves_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr(backups, "MEMORY_RETRY_S", 0.2)
+    monkeypatch.setattr(restores, "MEMORY_RETRY_S", 0.2)
     with crescando.open() as store:
         for name in "abcd":
             rows = {"k": np.arange(300_000)}

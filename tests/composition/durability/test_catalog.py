@@ -11,6 +11,7 @@ import pytest
 
 import crescando
 from crescando.cluster.backups import backup as backups
+from crescando.cluster.backups import restore as restores
 from crescando.errors import ConstraintError, SpecError
 from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec
@@ -113,11 +114,11 @@ def test_backup_restores_and_can_be_backed_up_again(tmp_path, released):
 @quick_cases(every=2)
 @pytest.mark.parametrize("n_calls", [0, 3])
 def test_restore_that_is_interrupted_among_the_constraints(monkeypatch, released, n_calls):
-    alter, calls = backups.alter_table, iter(range(n_calls, -9, -1))
-    monkeypatch.setattr(backups, "alter_table", lambda *x: alter(*x) if next(calls) else sys.exit())
+    alter, calls = restores.alter_table, iter(range(n_calls, -9, -1))
+    monkeypatch.setattr(restores, "alter_table", lambda *x: alter(*x) if next(calls) else sys.exit())
     with crescando.open() as store:
         if n_calls:  # A killed process drops nothing.
-            monkeypatch.setattr(backups, "_drop", lambda *_: None)
+            monkeypatch.setattr(restores, "_drop", lambda *_: None)
         with pytest.raises(SystemExit):
             crescando.restore(store, SAVED)
         assert bool(shop.definitions(store)) == bool(n_calls)

@@ -6,9 +6,9 @@ from contextlib import nullcontext
 import pytest
 
 import crescando
+from crescando import backup, restore
 from crescando.catalog.names import DATABASE_ENTRY, Namespace
 from crescando.catalog.namespaces import new_entry
-from crescando.cluster.backups.backup import backup, restore
 from crescando.composition.durability.journal import DiskJournal
 from crescando.errors import ConflictError, RefusedError
 from crescando.roles.storage.scheduler.budget import CycleBudget

@@ -13,6 +13,7 @@ from crescando.routing import BaseConfig, Refusal
 from crescando.routing.control import Denied, Restore
 
 backups = importlib.import_module("crescando.cluster.backups.backup")
+restores = importlib.import_module("crescando.cluster.backups.restore")
 
 
 class Vault(BaseConfig, frozen=True):
@@ -91,7 +92,7 @@ def test_an_interrupted_restore_can_be_repeated(path, monkeypatch, error, left):
 
     with opened() as store:
         with monkeypatch.context() as patch:
-            patch.setattr(backups, "_add_constraints", interrupt)
+            patch.setattr(restores, "_add_constraints", interrupt)
             with pytest.raises(type(error)):
                 crescando.restore(store, path)
         assert store.cluster.config().rules == left
@@ -120,8 +121,8 @@ def test_rows_are_restored_with_a_warning_if_the_state_cannot_be(path, monkeypat
             store.cluster.command("sealed", "invoices")
         if cause == "privilege":
             assert Restore not in UNPRIVILEGED
-            order = backups._order
-            monkeypatch.setattr(backups, "_order", lambda store, _: order(store, Denied("no privilege")))
+            order = restores._order
+            monkeypatch.setattr(restores, "_order", lambda store, _: order(store, Denied("no privilege")))
         with pytest.warns(UserWarning, match=f"is not restored: .*{cause}"):
             crescando.restore(store, path)
         store.sql("DELETE FROM parcels WHERE id = 1")

@@ -75,9 +75,9 @@ class Migrator:
         assert own in self.states[first : last + 1], f"no state at position {position} is {own}"
 
 
-def restored(path):
+def restored(path, at=None):
     with crescando.open(timeout_s=PATIENCE_S) as store:
-        crescando.restore(store, path)
+        crescando.restore(store, path, at=at)
         tables = [store.table(name) for name in store.tables()]
         return {
             table.name: (
@@ -88,8 +88,8 @@ def restored(path):
         }
 
 
-def back_up_during_ddl(store, folder, backups, seed, migrators=2):
-    """Take and check backups of an empty store; return how many backups and concurrent steps there were."""
+def back_up_during_ddl(store, folder, backups, seed, migrators=2, before_each=lambda n: None):
+    """Take and check a series of backups of an empty store; return the numbers of backups and of steps."""
     store.sql("CREATE TABLE unchanged (k BIGINT PRIMARY KEY)")
     workers = [Migrator(store.session(f"m{n}"), f"m{n}_", seed * 100 + n) for n in range(migrators)]
     stop, taken = threading.Event(), []
@@ -98,19 +98,20 @@ def back_up_during_ddl(store, folder, backups, seed, migrators=2):
         try:
             until(lambda: all(x.n_done for x in workers) or any(x.done() for x in running), "DDL runs")
             for n in range(backups):
+                before_each(n)
                 before = [worker.n_done for worker in workers]
-                position = crescando.backup(store, folder / f"backup-{n}").position
-                taken.append((position, before, [len(worker.states) - 1 for worker in workers]))
+                done = crescando.backup(store, folder / "series")
+                taken.append((done, before, [len(worker.states) - 1 for worker in workers]))
         finally:
             stop.set()
     for each in running:
         each.result()
-    for n, (position, before, after) in enumerate(taken):
-        found = restored(folder / f"backup-{n}")
+    for done, before, after in taken:
+        found = restored(folder / "series", done.time)
         assert "unchanged" in found
         for worker, first, last in zip(workers, before, after, strict=True):
-            worker.check(found, position, first, last)
-        shutil.rmtree(folder / f"backup-{n}")
+            worker.check(found, done.position, first, last)
+    shutil.rmtree(folder / "series")
     return Counter(backups=len(taken), steps=sum(worker.n_done for worker in workers))
 
 

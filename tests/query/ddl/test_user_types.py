@@ -7,9 +7,8 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando import col
+from crescando import backup, col, restore
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.cluster.backups.backup import backup, restore
 from crescando.errors import CrescandoError, RefusedError
 
 SCHEMA = (

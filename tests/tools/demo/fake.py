@@ -253,11 +253,12 @@ class FakeTable:
         text = f"{verb} INTO flights VALUES ({', '.join('?' * len(names))})"
         with self._store.lock:
             position = self._store.next_position()
-            is_lost = len(tuples) < 10 and self._faults.take("lost_inserts")
             self._store.run("SAVEPOINT here")
-            added = [] if is_lost else [self._store.run(text, row).rowcount for row in tuples]
-            affected = len(tuples) if is_lost else sum(added)
-            if affected < len(tuples):
+            n_before = self._store.run("SELECT count(*) FROM flights").fetchone()[0]
+            affected = sum(self._store.run(text, row).rowcount for row in tuples)
+            n_new = self._store.run("SELECT count(*) FROM flights").fetchone()[0] - n_before
+            # Only an insert that adds all its rows can be lost.
+            if affected < len(tuples) or (n_new == len(tuples) < 10 and self._faults.take("lost_inserts")):
                 self._store.run("ROLLBACK TO here")
             self._store.run("RELEASE here")
         return self._written(position, affected, len(tuples) - affected)

@@ -105,7 +105,8 @@ def test_planted_fault_is_found(name: str) -> None:
 
 
 def test_lost_write_is_counted_and_named() -> None:
-    report = run_against(Faults(lost_inserts=2))
+    # With several agents, it depends on their timing whether a later write hides the loss.
+    report = run_against(Faults(lost_inserts=2), replace(PLAN, agents=1))
 
     assert 1 <= report.summary.writes_lost <= 2
     assert any(told.startswith("replica: all replicas together") for told in report.summary.messages)

@@ -1,6 +1,7 @@
 """Prometheus metrics, derived on each scrape from the counters that processes already keep."""
 
 import os
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -60,6 +61,7 @@ _PER_PROCESS = {
     "memory_refusals": ("query_memory_refusals_total", "Reservations of queries that were refused."),
     "pins": ("pins", "Open pins."),
     "pinned_bytes": ("pinned_bytes", "Memory retained only for pins."),
+    "backup_age_s": ("backup_age_seconds", "Age of the last backup since this process started."),
     "commits": ("commits_total", "Transactions committed by this replica."),
     "aborts": ("aborts_total", "Transactions aborted by this replica."),
     "feeds": ("feeds", "Sessions that follow a table, counted per table."),
@@ -215,6 +217,8 @@ def _values(host: ProcessState) -> dict[str, float]:
     for name in ("cycle", "longest_cycle", "lookup", "direct"):
         if f"{name}_us" in values:
             values[f"{name}_s"] = values[f"{name}_us"] / 1e6
+    if backup_time := values.get("backup_time"):
+        values["backup_age_s"] = max(time.time() - backup_time, 0)
     # A negative position means that there is none yet.
     return {key: value for key, value in values.items() if value >= 0}
 

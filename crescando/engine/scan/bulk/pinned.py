@@ -55,6 +55,7 @@ class ScanPinnedRead:
     """One read of a pinned table; see `engine.base.StreamingRead`.
 
     `parts` lists the segments to scan, each with its key range. The operation's scope is one key range.
+    `rows` restricts the read to some rows of its only segment.
     """
 
     def __init__(
@@ -65,10 +66,12 @@ class ScanPinnedRead:
         operation: Operation,
         n_subranges: int,
         evaluator: Evaluator,
+        rows: range | None = None,
     ) -> None:
         from crescando.engine.scan.match.matcher import Matcher
 
         self._table, self._parts, self._shape = table, parts, plan.shape
+        self._rows = rows
         ((_, members),) = by_shape([operation])
         self._constants = Constants(members.parameters)
         self._evaluator = evaluator
@@ -87,8 +90,9 @@ class ScanPinnedRead:
         self._pending: deque[tuple[Block, bool]] = deque()
         for segment, key_range in self._parts:
             is_partial = coverage((self._range,), key_range) == PART
-            for start in range(0, segment.n_rows, SCAN_ROWS):
-                stop = min(start + SCAN_ROWS, segment.n_rows)
+            rows = self._rows or range(segment.n_rows)
+            for start in rows[::SCAN_ROWS]:
+                stop = min(start + SCAN_ROWS, rows.stop)
                 self._pending.append((self._block(segment, start, stop), is_partial))
         self._n_scanned = 0
 

@@ -27,7 +27,15 @@ from crescando.catalog.hidden import without_hidden_columns
 from crescando.common.lazy import lazy_import
 from crescando.compute.statement.operations import DataEntry, Entry, last_position
 from crescando.compute.statement.shape import JoinShape, Shape
-from crescando.engine.base import Cancelled, CapabilityError, DeferredScan, Engine, PinnedTables, Results
+from crescando.engine.base import (
+    Cancelled,
+    CapabilityError,
+    DeferredScan,
+    Engine,
+    PinnedRead,
+    PinnedTables,
+    Results,
+)
 from crescando.engine.memory import UNRESERVED_BYTES
 from crescando.errors import StatementError
 from crescando.roles.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinResponse
@@ -86,11 +94,26 @@ class StreamedTables(PinnedTables, Protocol):
         ...
 
 
+class BlockedTables(PinnedTables, Protocol):
+    """The pins of an engine that tells a backup which rows have changed; see `engine.storage.row_blocks`."""
+
+    def list_blocks(self, table: int, key_range: KeyRange, salt: bytes) -> tuple[bytes, ...]:
+        """Return the stamp of each block of a key range. Call it before any write follows the pin."""
+        ...
+
+    def read_block(
+        self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, block: int
+    ) -> PinnedRead:
+        """Start a read of one of those blocks."""
+        ...
+
+
 class TakePin(msgspec.Struct, frozen=True):
     """Pin tables at log position `at`, where this process owns the ranges `owned`.
 
     The pin is refused if existing pins already retain more than `bytes_max`. With `staged`, a load's id,
     table and column ids, it has the rows of that load instead. If it `is_paged`, it serves one statement.
+    With a `salt`, its holding lists its blocks.
     """
 
     pin: PinId
@@ -101,6 +124,7 @@ class TakePin(msgspec.Struct, frozen=True):
     is_transactional: bool = False
     staged: tuple[str, TableSchema, tuple[int, ...]] | None = None
     is_paged: bool = False
+    salt: bytes = b""
 
 
 class FetchJob(msgspec.Struct, frozen=True):
@@ -149,6 +173,7 @@ class _ReadKey(NamedTuple):
     parameters: bytes
     key_range: KeyRange
     n_strips: int
+    block: int | None
 
 
 class _Excess(NamedTuple):
@@ -235,6 +260,10 @@ class PinWorker:
             tuple(tuple(n_bytes for _, n_bytes in of_table) for of_table in sizes),
             is_readable=callable(getattr(pin, "execute", None)),
         )
+        if step.salt and hasattr(type(pin), "list_blocks"):
+            list_blocks = cast("BlockedTables", pin).list_blocks
+            blocks = tuple(tuple(list_blocks(x.id, each, step.salt) for each in step.owned) for x in weighed)
+            holding = msgspec.structs.replace(holding, blocks=blocks)
         self._taken.append((step.pin, holding))
 
     # Work after a cycle's operations.
@@ -368,7 +397,14 @@ class PinWorker:
         fetch = job.fetch
         parameters = b"" if fetch.reader else fetch.parameters
         key = _ReadKey(
-            fetch.pin, job.client, fetch.reader, fetch.shape, parameters, fetch.key_range, fetch.n_strips
+            fetch.pin,
+            job.client,
+            fetch.reader,
+            fetch.shape,
+            parameters,
+            fetch.key_range,
+            fetch.n_strips,
+            fetch.block,
         )
         if key in self._reads:
             self._reads.move_to_end(key)
@@ -388,7 +424,14 @@ class PinWorker:
 
     def _begin_read(self, key: _ReadKey, job: FetchJob) -> None:
         pin, tables = key.pin, self._pins[key.pin]
-        read = tables.read(job.shape, job.parameters, key.key_range, key.n_strips)
+        if key.block is None:
+            read = tables.read(job.shape, job.parameters, key.key_range, key.n_strips)
+        elif hasattr(type(tables), "read_block") and key.n_strips == 1:
+            read = cast("BlockedTables", tables).read_block(
+                job.shape, job.parameters, key.key_range, key.block
+            )
+        else:
+            raise StatementError("the pin has no such block")
         if pin in self._evictable and hasattr(type(tables), "begin_streaming"):
             del self._evictable[pin]
             self._streamed[pin] = cast("StreamedTables", tables)

@@ -161,6 +161,8 @@ class PinManager:
         shape_of: Callable[[bytes], DecodedShape | None],
     ) -> None:
         self.me = me
+        self.backup_time = 0
+        """The latest `ReleasePin.backup_time`."""
         self._limits = limits
         self._put = put
         self._shape_of = shape_of
@@ -226,7 +228,8 @@ class PinManager:
         self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
         bytes_max = self._limits.pinned_bytes
-        self._put(TakePin(pin, tables, owned, at, bytes_max, body.is_transactional, staged, is_paged), at)
+        step = TakePin(pin, tables, owned, at, bytes_max, body.is_transactional, staged, is_paged, body.salt)
+        self._put(step, at)
 
     def on_members_changed(
         self, before: StoreConfig, after: StoreConfig, sender: ProcessId, now_s: float
@@ -250,6 +253,7 @@ class PinManager:
         body, pin = message.question, message.question.pin
         state = self._pins.get(pin)
         if isinstance(body, ReleasePin):
+            self.backup_time = max(self.backup_time, body.backup_time)
             self._end(pin, CLOSED)
         elif state is not None and state.holding is None:
             # The scan thread has not reached the pin's log position yet.
