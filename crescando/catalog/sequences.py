@@ -162,7 +162,10 @@ def find_sequence(catalog: Mapping[str, TableSchema], name: str) -> Sequence | N
     """Return the sequence with a stored name."""
     if entry := catalog.get(SEQUENCE_ENTRY + name):
         return next(sequences_of([entry]), None)
-    return next((each for each in sequences_of(catalog.values()) if each.name == name), None)
+    hosts: Iterable[TableSchema] = catalog.values()
+    if not name.endswith("_seq"):  # Any other name is recorded, which is far cheaper to test.
+        hosts = [table for table in hosts for column in table.columns if column.sequence]
+    return next((each for each in sequences_of(hosts) if each.name == name), None)
 
 
 def owned_by(table: TableSchema, column: ColumnDef) -> list[str]:

@@ -19,6 +19,8 @@ LIGHT_BYTES_MAX = 32 << 10
 _WORD_BYTES = 400
 """The memory of a translation or plan for each word or comma of its statement, as measured on batches."""
 
+_ENCODED_BYTE_BYTES = 24
+
 
 class Evictable(Protocol):
     """A cache, from which any thread can remove an entry without waiting."""
@@ -30,6 +32,11 @@ class Evictable(Protocol):
 def statement_bytes(text: str) -> int:
     """Estimate the memory of what is derived from a statement."""
     return _WORD_BYTES * (len(text.split()) + text.count(",")) + len(text)
+
+
+def shape_bytes(encoded: bytes) -> int:
+    """Estimate the memory of a decoded shape, and of what an engine derives from it."""
+    return _ENCODED_BYTE_BYTES * len(encoded)
 
 
 class HeavyEntries:

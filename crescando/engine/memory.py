@@ -11,6 +11,9 @@ UNRESERVED_BYTES = 1 << 20
 """A query needs no reservation for this much, which the pool's margin covers."""
 
 
+COPY_MARGIN_BYTES = 64 << 20
+
+
 class NoRoomError(Exception):
     """The query must free its memory, and start again once `Reservation.try_again` succeeds."""
 
@@ -82,9 +85,21 @@ class Pool(Protocol):
         """Return the bytes that a large query could reserve now, which may be negative."""
         ...
 
+    def trim(self) -> None:
+        """Free the memory that is cheap to do without."""
+        ...
+
     def pause(self) -> None:
         """Block briefly, since all the work of this thread waits for memory."""
         ...
+
+
+def has_room_for_copy(pool: Pool, n_bytes: int) -> bool:
+    """Return whether storage can make a temporary copy, for which it may use most of the pool's margin."""
+    if n_bytes <= COPY_MARGIN_BYTES // 2 or n_bytes <= pool.available_bytes() + COPY_MARGIN_BYTES:
+        return True
+    pool.trim()
+    return n_bytes <= pool.available_bytes() + COPY_MARGIN_BYTES
 
 
 class _Unlimited:
@@ -100,6 +115,9 @@ class _Unlimited:
 
     def available_bytes(self) -> int:
         return 1 << 62
+
+    def trim(self) -> None:
+        pass
 
     def pause(self) -> None:
         pass

@@ -554,8 +554,6 @@ class LockManager:
     def _pulse(self, now_s: float) -> None:
         self._pulse_at_s = now_s + PULSE_S
         self.delegations.forget_quiet_spaces(now_s)
-        for table in [table for table, n_locked in self.queues.counts.items() if not n_locked]:
-            del self.queues.counts[table]
         for each in self.sessions.values() if len(self.sessions) > 1 else ():
             self._outbox.setdefault(each, [])
 

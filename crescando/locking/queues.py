@@ -311,7 +311,8 @@ class LockQueues:
                 holders.pop(holder, None)
                 if not holders:
                     del self.holders[name]
-                    self.counts[name[0]] -= 1
+                    if n_left := self.counts.pop(name[0]) - 1:
+                        self.counts[name[0]] = n_left
                     if not name[1]:
                         self.non_rows.pop(name, None)
                         if not name[-1]:

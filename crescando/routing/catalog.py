@@ -41,7 +41,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.routing.base import Refusal
-from crescando.routing.catalog_index import concerned_by
+from crescando.routing.catalog_index import concerned_by, stands_alone
 from crescando.routing.control import (
     AddColumn,
     CatalogMessage,
@@ -163,6 +163,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 tables = self._without_column(self._require(name), message)
             case RenameColumn(name):
                 tables = self._renamed(self._require(name), message)
+            case Redefine(tables=(), dropped=[key]) if (after := self._without_lone_table(*key)) is not None:
+                return self._respecting_locks(after, ())
             case Redefine():
                 tables = self._redefined(message, sender)
                 unlocked = {*(each.id for each in message.tables), *(key for key, _ in message.dropped)}
@@ -189,6 +191,22 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 tables[at] = each
         next_columns = self.next_columns + part.next_columns[-1:]
         return replace(self, tables=tuple(tables), next_columns=next_columns, next_table=part.next_table)
+
+    def _without_lone_table(self, table_id: int, version: int) -> Catalog | None:
+        """Drop a table of a large catalog without visiting the others, or return None if the rules must."""
+        table = self.by_id(table_id)
+        if (
+            not (table and table.version == version and stands_alone(table, self.tables))
+            or table_id in self.held
+        ):
+            return None
+        at = bisect_left(self.tables, table_id, key=_ID)
+        return replace(
+            self,
+            tables=self.tables[:at] + self.tables[at + 1 :],
+            next_columns=self.next_columns[:at] + self.next_columns[at + 1 :],
+            counters=tuple(each for each in self.counters if each.table != table_id),
+        )
 
     def _drafted(self, message: Stage | Publish, draft: Draft) -> Catalog:
         drafts = tuple(each for each in self.drafts if each is not draft)

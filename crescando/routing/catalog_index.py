@@ -102,6 +102,16 @@ def concerned_by(new: TableSchema, tables: Sequence[TableSchema]) -> list[TableS
     return sorted(found.values(), key=attrgetter("id"))
 
 
+def stands_alone(table: TableSchema, tables: Sequence[TableSchema]) -> bool:
+    """Return whether dropping a table is known to read or change no other entry."""
+    if len(tables) < INDEXED_TABLES or table.view or table.is_hidden or table.locked_by:
+        return False
+    if _referenced(table) or any(each.owns for each in table.columns):
+        return False
+    with _indexed(tables) as index:
+        return all(index.mentions[name] == 1 for name in _defined(table))
+
+
 def _defined(table: TableSchema) -> list[str]:
     return [table.name, *(each.name for each in sequences_of([table]))]
 
@@ -111,4 +121,5 @@ def _referenced(table: TableSchema) -> list[str]:
 
 
 def _mentioned(table: TableSchema) -> list[str]:
-    return [*_defined(table), *_referenced(table), *(each.table for each in table.view_sources)]
+    sources = (each.table for each in table.view_sources)
+    return [*_defined(table), *_referenced(table), *sources, *used_sequences(table)]

@@ -1,6 +1,6 @@
 """A statement that reaches the executor as a tree instead of a string."""
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
 import msgspec
@@ -34,6 +34,12 @@ class Bound(msgspec.Struct, eq=False):
 
     def __len__(self) -> int:
         return len(self.text)
+
+
+class RowValues(msgspec.Struct):
+    """Follows the parameters of an INSERT, which then has one row like its first for each of these `sets`."""
+
+    sets: Sequence[Any]
 
 
 Source = str | Bound

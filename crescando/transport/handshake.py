@@ -100,7 +100,7 @@ class SocketLimits:
     idle_s: float = 30.0
     redial_s: float = 0.02
     redial_s_max: float = 1.0
-    denied_s_max: float = 30.0
+    denied_s_max: float = 10.0
     refresh_s: float = 5.0
 
     @property

@@ -81,9 +81,12 @@ class Keepalive:
     def check(self, due_s: float) -> None:
         """Run the checks that were scheduled for `due_s`."""
         now_s, wall_s = self._loop.time(), time.time()
-        if self._credentials is not None and now_s - self.refreshed_s >= self._limits.refresh_s:
-            self.refreshed_s = now_s
-            self._refresh(self._credentials, wall_s)
+        if (credentials := self._credentials) is not None:
+            # After an expiry, all nodes must return together, or the first would expel the last.
+            has_expired = wall_s >= credentials.tls.certificate.expires_s
+            if has_expired or now_s - self.refreshed_s >= self._limits.refresh_s:
+                self.refreshed_s = now_s
+                self._refresh(credentials, wall_s)
         for link in [link for link in self._links() if link.channel is not None]:
             # A late timer means that this process was paused, which must not count against the peer.
             link.active_s += now_s - due_s

@@ -23,6 +23,8 @@ STATEMENTS = (
     "ALTER TABLE {} ADD COLUMN added INT",
     "ALTER TABLE {} RENAME TO {}",
     "DROP TABLE {}",
+    "DROP TABLE {}",
+    "CREATE TABLE {} (id INT DEFAULT nextval('{}_id_seq'))",
 )
 
 
@@ -34,7 +36,7 @@ def outcome(function, *arguments):
 
 
 def run_ddl(path, seed, monkeypatch):
-    """Return for each creation whether the whole catalog gives the same result."""
+    """Return for each creation and each drop whether the whole catalog gives the same result."""
     random, with_table, agreements = Random(seed), Catalog._with_table, []
 
     def compared(catalog, new, sender):
@@ -42,7 +44,14 @@ def run_ddl(path, seed, monkeypatch):
         agreements.append(outcome(with_table, catalog, new, sender) == whole)
         return catalog._changed([*catalog.tables, new], sender)
 
+    def compared_drop(catalog, table_id, version):
+        if (after := without_table(catalog, table_id, version)) is not None:
+            others = [each for each in catalog.tables if each.id != table_id]
+            agreements.append(after == outcome(catalog._changed, others, None))
+
+    without_table = Catalog._without_lone_table
     monkeypatch.setattr(Catalog, "_with_table", compared)
+    monkeypatch.setattr(Catalog, "_without_lone_table", compared_drop)
     names = [f"{prefix}t{number}" for prefix in ("", "s.") for number in range(25)]
     with crescando.open(path / "live") as store:
         store.sql("CREATE SCHEMA s")
@@ -68,6 +77,11 @@ def test_random_ddl_gives_the_same_catalog_and_replays(tmp_path, seed, monkeypat
 
 def test_an_overlooked_dependency_is_detected(tmp_path, monkeypatch):
     monkeypatch.setattr("crescando.routing.catalog.concerned_by", lambda *_: [])
+    assert not all(run_ddl(tmp_path, 0, monkeypatch))
+
+
+def test_an_overlooked_dependent_is_detected(tmp_path, monkeypatch):
+    monkeypatch.setattr("crescando.routing.catalog.stands_alone", lambda *_: True)
     assert not all(run_ddl(tmp_path, 0, monkeypatch))
 
 

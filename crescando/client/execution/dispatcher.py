@@ -374,7 +374,7 @@ class Dispatcher:
     @cached_property
     def current_values(self) -> CurrentValues:
         """On `home`, the session's latest values of sequences."""
-        return CurrentValues()
+        return CurrentValues(self.root.backend.catalog)
 
     def check_writable(self) -> None:
         """Raise `ReadOnlyError` if this is a read-only transaction."""

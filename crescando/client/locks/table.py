@@ -66,6 +66,9 @@ REFUSED_S = 1.0
 TABLES_MAX = 4096
 """The tables of which the manager's replies are remembered."""
 
+WRITTEN_TABLES_MAX = 256
+"""Beyond this many, `LockTable.unlocked_writes` forgets the writes that have ended."""
+
 LOST = "the transaction has lost its locks while its client was disconnected; run it again"
 
 
@@ -145,6 +148,10 @@ class LockTable(LockState):
     def send_unlocked(self, tables: Collection[int], send: Callable[[], None]) -> None:
         """Call `send` for a write that takes no row locks. A later lock reads after that write."""
         with self.mutex:
+            if len(self.unlocked_writes) > WRITTEN_TABLES_MAX:
+                self.unlocked_writes = {
+                    table: self.unlocked_writes[table] for table in self._written_tables()
+                }
             send()
             self.unlocked_writes.update(dict.fromkeys(tables, self.backend.last_number))
 

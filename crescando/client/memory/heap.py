@@ -6,6 +6,12 @@ glibc maps large arrays apart from its heap, so they cannot reuse the pages that
 import ctypes
 import sys
 from contextlib import suppress
+from functools import cache
+
+
+@cache
+def _c_library() -> ctypes.CDLL:
+    return ctypes.CDLL(None)
 
 
 def trim() -> None:
@@ -14,4 +20,4 @@ def trim() -> None:
         pool().release_unused()
     if sys.platform == "linux":
         with suppress(AttributeError, OSError):  # Another C library.
-            ctypes.CDLL(None).malloc_trim(0)
+            _c_library().malloc_trim(0)

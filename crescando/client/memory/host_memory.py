@@ -6,11 +6,13 @@ import os
 import re
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 from crescando.common.cgroups import ROOT, directories, read
+from crescando.compute.columns import pages
 from crescando.errors import ConfigError
 
 VARIABLE, QUERY_VARIABLE = "CRESCANDO_MEMORY", "CRESCANDO_QUERY_MEMORY"
@@ -50,9 +52,12 @@ def check_settings() -> None:
 
 
 def spare_address_space() -> None:
-    """Under ``ulimit``, keep Arrow from reserving a gibibyte at once. It must not have been imported yet."""
+    """Let large arrays reserve address space only if that is free. Arrow must not have been imported yet."""
     if any(True for _ in unused_rlimits()):
-        os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
+        os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")  # Its own reserves a gibibyte at once.
+    else:
+        with suppress(OSError):
+            pages.may_reserve = Path("/proc/sys/vm/overcommit_memory").read_text().strip() != "2"
 
 
 def _anonymous_bytes() -> int | None:

@@ -212,7 +212,8 @@ class CatalogCache:
             return
         # Tables stay in the order of their ids.
         names = [(each.id, each.name) for each in added if before.tables and each.id <= before.tables[-1].id]
-        keeps_names = names == [(each.id, each.name) for each in removed] and not (had_tombstones or has_lost)
+        is_kept = not added or names == [(each.id, each.name) for each in removed]
+        keeps_names = is_kept and not (had_tombstones or has_lost)
         tables = [
             without_hidden_columns(x) if x.locked_by else x for x in (added if keeps_names else config.tables)
         ]
@@ -220,7 +221,11 @@ class CatalogCache:
         # An unchanged schema keeps its identity, by which plans are cached.
         old = self.tables
         current = {new.name: old[new.name] if old.get(new.name) == new else new for new in tables}
-        self.tables = {**old, **current} if keeps_names else current
+        if keeps_names:
+            current = {**old, **current}
+            for each in () if added else removed:
+                del current[each.name]
+        self.tables = current
         fetched: Future[Catalog] = Future()
         fetched.set_result(self.tables)
         self._fetched = fetched
@@ -291,7 +296,8 @@ class DdlRequests:
         message = Redefine(tuple(tables), tuple((each.id, each.version) for each in dropped))
 
         def is_redefined(catalog: Catalog, *, is_last: bool) -> bool:
-            versions = {(each.id, each.version): each for each in catalog.values()}
+            ids = {key[0] for key in (*replaced, *message.dropped)}
+            versions = {(each.id, each.version): each for each in catalog.values() if each.id in ids}
             is_outdated = any(replaced.get(key, each) != each for key, each in versions.items())
             if is_last or not (is_outdated or versions.keys() & message.dropped):
                 resolve(done, catalog)

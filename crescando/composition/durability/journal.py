@@ -6,6 +6,7 @@ to replay (`spec.Durability`). `roles.storage.persistence` starts it, and the di
 snapshot.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from math import inf
@@ -16,6 +17,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from crescando.catalog.differences import differing
+from crescando.common.heavy_entries import HEAVY_ENTRIES, shape_bytes
 from crescando.common.scopes import merged
 from crescando.common.threads import Future
 from crescando.composition.durability import format as stored
@@ -112,7 +114,7 @@ class DiskJournal:
         self._restart: stored.Change | None = None
         """Precedes the first entry of a continued log, so that a start without writes takes no space."""
         self._shapes: dict[int, tuple[int, Shape]] = {}  # Index in `_record`, by ``id(shape)``.
-        self._statements: dict[int, tuple[Shape, stored.Statement]] = {}
+        self._statements: OrderedDict[int, tuple[Shape, stored.Statement]] = OrderedDict()
         """The logged form of recent shapes by id. Each shape is kept, so that its id is not reused."""
         self._logged_bytes = 0
         self._loads = StagedLoads()
@@ -258,6 +260,7 @@ class DiskJournal:
         if len(self._statements) >= STATEMENTS_MAX:
             self._statements.clear()
         found = self._statements[id(shape)] = shape, statement_of(shape)
+        HEAVY_ENTRIES.add(self._statements, id(shape), shape_bytes(shape.encode()))
         return found
 
     def _log_config(self, step: LogConfig) -> None:

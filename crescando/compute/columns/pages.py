@@ -31,6 +31,12 @@ its last, and a new mapping costs a fault for each page.
 _DOUBLING_BYTES = 1 << 28
 """Above this size, growth tapers to one half."""
 
+_RESERVED_BYTES = (1 << 31) - _HUGE_BYTES
+"""The capacity that a large array of bytes gets at once, since each enlargement needs its memory twice."""
+
+may_reserve = False
+"""Whether unused address space costs nothing. The host sets it; see `host_memory.spare_address_space`."""
+
 STEP_BYTES = 1 << 21
 """The memory that one step of a gradual enlargement writes, which takes about a millisecond."""
 
@@ -48,6 +54,8 @@ def with_capacity(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
         first[:used] = array[:used]
         return first
     spare = max(min(7 * n_bytes, _SPARE_BYTES), min(n_bytes, _DOUBLING_BYTES), n_bytes // 2)
+    if may_reserve and array.itemsize == 1 and n_bytes >= _HUGE_BYTES:
+        spare = max(spare, _RESERVED_BYTES - n_bytes)
     try:
         larger = allocate_array(max(wanted + spare // array.itemsize, 16), array.dtype, wanted)
     except MemoryError:

@@ -73,7 +73,7 @@ from crescando.engine.base import (
     TransferChunk,
 )
 from crescando.engine.changes import Captured
-from crescando.engine.memory import UNRESERVED_BYTES, Pool, Reservation
+from crescando.engine.memory import UNRESERVED_BYTES, Pool, Reservation, has_room_for_copy
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.preparing import LARGE_ROWS, LongTable
 from crescando.engine.scan.branches.survey import Survey
@@ -609,6 +609,10 @@ class ScanEngine:
         if self._main is None:
             table.keeper, self.indexes.tables[schema.id] = self.indexes, table
         table.upkeep.is_pinned = partial(ScanEngine._is_pinned, weakref.proxy(self))
+        table.upkeep.has_room = partial(ScanEngine._has_room, weakref.proxy(self))
+
+    def _has_room(self, n_bytes: int) -> bool:
+        return has_room_for_copy(self._generations.pool, n_bytes)
 
     def _is_pinned(self, dictionary: Dictionary) -> bool:
         """Paged pins postpone no rebuild: the strings that it frees would otherwise count as stored rows."""

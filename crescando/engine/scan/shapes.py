@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from crescando.common.heavy_entries import HEAVY_ENTRIES, shape_bytes
 from crescando.common.lazy import lazy_import
 from crescando.compute.statement.shape import Apply, JoinShape, Kind, Shape, Term
 from crescando.engine.scan.programs.reuse.kept import KeptResults
@@ -153,6 +154,15 @@ class Shapes:
         for encoded, versions in list(self._entries):
             if table in dict(versions) and (known := self._entries.pop((encoded, versions), None)):
                 known.is_evicted, known.prepared = True, None
+        self._forget_evicted()
+
+    def pop(self, key: tuple[bytes, Versions], default: None) -> None:
+        """Evict one entry, in any thread; see `heavy_entries`."""
+        if known := self._entries.pop(key, default):
+            known.is_evicted, known.prepared = True, None
+            self._forget_evicted()
+
+    def _forget_evicted(self) -> None:
         for shape, known in list(self._by_id.values()):
             if known.is_evicted:
                 self._by_id.pop(id(shape), None)
@@ -171,6 +181,7 @@ class Shapes:
                     oldest.is_evicted, oldest.prepared = True, None
             planned = KnownShape(_planned(shape, schemas), versions, self.kept)
             known = self._entries.setdefault((encoded, versions), planned)
+            HEAVY_ENTRIES.add(self, (encoded, versions), shape_bytes(encoded))
         if len(self._by_id) >= SHAPES_MAX:
             with suppress(KeyError):
                 self._by_id.popitem(last=False)

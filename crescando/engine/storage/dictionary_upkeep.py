@@ -10,7 +10,7 @@ Storage frees unused strings at once when they take more than the room below the
 table together with its forks. An open branch holds codes, so a write that runs out of memory on its branch
 closes it, and is prepared once more after the cleanup. Rebuilding a dictionary that a pin retains frees
 nothing, so it waits until the pin ends, three quarters of the dictionary are unused, or a write would be
-refused.
+refused. A rebuild also waits while the process has no room for its copy.
 """
 
 import weakref
@@ -70,8 +70,10 @@ class DictionaryUpkeep:
         """By column, the `string_bytes` above which `plan` must see it again."""
         self.is_pinned: Callable[[Dictionary], bool] = _never
         """Returns whether a pin retains a dictionary. The engine sets it."""
+        self.has_room: Callable[[int], bool] | None = None
+        """Returns whether the process can hold a copy of some size. The engine sets it."""
         self.postponed: set[int] = set()
-        """The columns whose cleanup waits for the end of a pin."""
+        """The columns whose cleanup waits for the end of a pin, or for memory."""
         self.row_bytes: dict[int, float] = {}
         """By column, the `string_bytes` for each row after the last cleanup."""
         self._growths: dict[int, Iterator[None]] = {}
@@ -208,7 +210,7 @@ class DictionaryUpkeep:
             return [segment for each in (table, *sharers) for segment in each.every_segment()]
 
         is_pinned = self.is_pinned if waits_for_pins else None
-        cleanup = StringCleanup(column_id, table.dictionaries[column_id], segments, is_pinned)
+        cleanup = StringCleanup(column_id, table.dictionaries[column_id], segments, is_pinned, self.has_room)
         self._cleanups[column_id] = cleanup, cleanup.run(waste, low_memory=low_memory)
         table.cleanup_sizes[column_id] = 0  # After a restart from a checkpoint, it begins again.
         return cleanup

@@ -46,7 +46,8 @@ _BYTES_PER_ROW = 8
 class StringCleanup:
     """The cleanup of one column. `segments` returns all current segments that may use its dictionary.
 
-    `is_pinned` returns whether a pin retains a dictionary.
+    `is_pinned` returns whether a pin retains a dictionary, and `has_room` whether the process can hold a copy
+    of some size.
     """
 
     def __init__(
@@ -55,11 +56,12 @@ class StringCleanup:
         dictionary: Dictionary,
         segments: Callable[[], Iterable[Segment]],
         is_pinned: Callable[[Dictionary], bool] | None = None,
+        has_room: Callable[[int], bool] | None = None,
     ) -> None:
         self._column_id, self._old, self._all_segments = column_id, dictionary, segments
-        self._is_pinned = is_pinned
+        self._is_pinned, self._has_room = is_pinned, has_room
         self.is_postponed = False
-        """Whether only a pin has kept it from rebuilding the dictionary."""
+        """Whether only a pin or a lack of memory has kept it from rebuilding the dictionary."""
         self._new = Dictionary.with_room(0, binary=dictionary.binary)
         self.n_searched = len(dictionary)
         """The number of strings at the start."""
@@ -94,7 +96,11 @@ class StringCleanup:
         self.used_bytes = used_bytes + 4 * n_used
         if 2 * max(1, n_used) >= self.n_searched and unused_bytes <= waste * self._heap_bytes:
             return old
-        if unused_bytes <= PINNED_WASTE * self._heap_bytes and self._is_pinned and self._is_pinned(old):
+        is_pinned = (
+            unused_bytes <= PINNED_WASTE * self._heap_bytes and self._is_pinned and self._is_pinned(old)
+        )
+        # A purge has no `waste`, and must not leave any string.
+        if is_pinned or (waste and self._has_room and not self._has_room(self.used_bytes)):
             self.is_postponed = True
             return old
         yield from self._copy_marked(used_bytes)

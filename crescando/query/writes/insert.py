@@ -60,10 +60,14 @@ from crescando.query.writes.staged import AVOIDED_BY_REQUESTS, needs_own_snapsho
 from crescando.query.writes.subqueries import ROWS
 from crescando.query.writes.terms import RequestTerms
 from crescando.roles.protocol.requests import Arbiters, Request
+from crescando.sql.bound import RowValues
 from crescando.sql.clock import current_time
 
 _NUMBERED = "\0numbered"
 """The key of the result of `sequence_defaults` among the parameters."""
+
+_SETS = "\0sets"
+"""The key of the `RowValues.sets` among the parameters."""
 
 
 class InsertPlan(WritePlan):
@@ -107,6 +111,18 @@ class InsertPlan(WritePlan):
         cells = (cell for at in write.computed for cell in self._rows[at])
         computes = any(isinstance(x, Expr) and not isinstance(x, Placeholder | Literal) for x in cells)
         self.reads_clock = bool(computes or self.schema.has_rules or self._update or self._computed)
+
+    def values(self, params: Params | ParamValues) -> ParamValues:
+        """See `SqlPlan.values`."""
+        if not (isinstance(params, tuple) and params and type(params[-1]) is RowValues):
+            return super().values(params)
+        values = super().values(params[:-1])
+        values[_SETS] = params[-1].sets
+        return values
+
+    def _n_listed(self, values: ParamValues) -> int:
+        """Return the number of rows in VALUES."""
+        return len(values.get(_SETS, self._rows))
 
     def _single_row(self) -> SingleRow | None:
         cells = [DEFAULT if index is None else self._rows[0][index] for index in self._indexes]
@@ -236,7 +252,14 @@ class InsertPlan(WritePlan):
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = sets[0][ROWS] if self._has_query else None
-        n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
+        listed, cell_sets = self._rows, sets
+        if _SETS in sets[0]:
+            now = {NOW.key: sets[0].get(NOW.key)}
+            cell_sets = tuple(ParamValues(enumerate(row)) for each in sets for row in each[_SETS])
+            for each in cell_sets:
+                each.update(now)
+            listed = listed[:1]
+        n_rows = len(listed) * len(cell_sets) if answer is None else len(answer)
         definitions, columns, omitted = [], [], {}
         for column, index in zip(self._columns, self._indexes, strict=True):
             if index is None:
@@ -246,8 +269,8 @@ class InsertPlan(WritePlan):
             elif answer is None:
                 if self._has_default and any(is_default := [row[index] is DEFAULT for row in self._rows]):
                     omitted[column.name] = np.array(is_default * len(sets))
-                bound = self._bound if len(self._rows) == 1 else None
-                cells = column_values([row[index] for row in self._rows], column.type, sets, bound)
+                bound = self._bound if len(listed) == 1 else None
+                cells = column_values([row[index] for row in listed], column.type, cell_sets, bound)
                 columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
                 columns.append(coerced_column(answer._columns[index], fillable(column, False)))
@@ -272,7 +295,7 @@ class InsertPlan(WritePlan):
         """See `WritePlan.batch`."""
         if not self._numbered or self.subqueries or self.returning:
             return super().batch(run, sets)
-        return [self._number(run, self.values(each), len(self._rows)) for each in sets]
+        return [self._number(run, each, self._n_listed(each)) for each in map(self.values, sets)]
 
     def with_rows(self, run: StatementRun, values: ParamValues, rows: Answer) -> ParamValues:
         """Return the parameters of `request` or `typed_rows`, for a caller that has run the query itself."""
@@ -309,7 +332,7 @@ class InsertPlan(WritePlan):
 
     def _send_by_route(self, run: StatementRun, values: ParamValues, query: QueryRows | None) -> Any:
         """Write the rows as one request, in a transaction, as a load or as a merge."""
-        facts, has_staged = self._facts(run, query), False
+        facts, has_staged = self._facts(run, query, self._n_listed(values)), False
 
         def attempt(choice: Choice) -> Any:
             nonlocal has_staged
@@ -326,11 +349,11 @@ class InsertPlan(WritePlan):
 
         return write_paths.run_routes(facts, attempt)
 
-    def _facts(self, run: StatementRun, query: QueryRows | None) -> WriteFacts:
+    def _facts(self, run: StatementRun, query: QueryRows | None, n_listed: int) -> WriteFacts:
         """Read as much of the query as is needed to choose a route."""
 
         def fits(accepts: SizeTest) -> bool:
-            return accepts(len(self._rows), 0) if query is None else query.fits(accepts)
+            return accepts(n_listed, 0) if query is None else query.fits(accepts)
 
         session, is_own = run.dispatcher, False
         is_busy = write_paths.is_busy(session.catalog(), self.schema, inserts=True)
@@ -349,7 +372,7 @@ class InsertPlan(WritePlan):
         return WriteFacts(
             Form.PLAIN if is_plain else Form.MATCHED,
             session.is_transaction,
-            len(self._rows) if query is None else query.n_rows,
+            n_listed if query is None else query.n_rows,
             fits_message=fits_message,
             is_table_busy=is_busy,
             is_table_own=is_own,
@@ -361,7 +384,7 @@ class InsertPlan(WritePlan):
         values = ParamValues(values)
         if query is not None:
             values[ROWS] = query.answer()
-        self._number(run, values, len(self._rows if query is None else values[ROWS]))
+        self._number(run, values, self._n_listed(values) if query is None else len(values[ROWS]))
         if route is Route.BUFFERED and not run.dispatcher.is_transaction:
             return self.run_in_transaction(run, values)
         return super().send(run, values)
@@ -414,7 +437,7 @@ class InsertPlan(WritePlan):
         """Yield the complete rows of a load: each page of the query when it arrives, or else all VALUES."""
         values.setdefault(NOW.key, current_time())
         if query is None:
-            yield self._intake(self._number(run, values, len(self._rows)))
+            yield self._intake(self._number(run, values, self._n_listed(values)))
             return
         n_before = 0
         for page in filter(len, query.pages()):
@@ -433,7 +456,7 @@ class InsertPlan(WritePlan):
         rows = "the rows of a query" if self._has_query else counted(len(self._rows), "row")
         order = ", returning them in that order" if self.order else ""
         heading = f"{what} {rows} into {self.schema.name} at one log position{order}"
-        facts, is_transaction = self._facts(run, None), run.dispatcher.is_transaction
+        facts, is_transaction = self._facts(run, None, len(self._rows)), run.dispatcher.is_transaction
         if is_transaction and facts.form is Form.PLAIN:  # The transaction chooses again for the bound rows.
             facts = replace(facts, form=Form.BOUND)
         route = write_paths.describe(facts, is_transaction=is_transaction, may_grow=self._has_query)

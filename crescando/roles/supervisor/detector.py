@@ -175,7 +175,7 @@ class FailureDetector:
 
     def _record_response(self, process: ProcessId, peer: Peer, now_s: float) -> None:
         if peer.has_responded and self._is_interrupted(peer, now_s):
-            peer.lag_from_s = now_s + self._reconnect_s
+            self._excuse_lag(peer, now_s)
             for member, other in self.members.items():
                 # Applications stall for reasons of their own, which must not delay a node's expulsion.
                 is_comparable = process.role != "client" or member.role == "client"
@@ -194,7 +194,7 @@ class FailureDetector:
             peer.is_lagging = process in lagging and not self._works_in_time(peer, now_s)
             peer.is_lost = process in lost
             if has_recovered:
-                peer.lag_from_s = now_s + self._reconnect_s
+                self._excuse_lag(peer, now_s)
 
     def _is_working(self, peer: Peer, now_s: float) -> bool:
         return now_s < peer.worked_s + IDLE_FACTOR * self.timing.suspicion_s
@@ -212,13 +212,17 @@ class FailureDetector:
             return
         for peer in lagging:
             if self._is_working(peer, now_s) or now_s < peer.reported_since_s + NEEDED_LAG_S:
-                peer.lag_from_s = now_s + self._reconnect_s
+                self._excuse_lag(peer, now_s)
 
     def restart(self, now_s: float, outage_s: float = 0.0) -> None:
         """Disregard all silence and lag so far."""
         for peer in self.members.values():
-            peer.lag_from_s = now_s + self._reconnect_s
+            self._excuse_lag(peer, now_s, outage_s)
             self._restart_timer(peer, now_s, outage_s)
+
+    def _excuse_lag(self, peer: Peer, now_s: float, outage_s: float = 0.0) -> None:
+        """A replica's connection to the leader can take as long to recover as any other."""
+        peer.lag_from_s = max(peer.lag_from_s, now_s + max(self._reconnect_s, recovery_s(outage_s)))
 
     def _restart_timer(self, peer: Peer, now_s: float, outage_s: float) -> None:
         if self._is_interrupted(peer, now_s):

@@ -235,7 +235,8 @@ class Resolver:
             message = "cannot create temporary relation in non-temporary schema"
             raise PostgresError("42P16", message, position=name.position)
         if namespace.is_temporary:
-            own = [each.local_name for each in self.schemas.values() if each.namespace == namespace]
+            temporary = [each for name, each in self.schemas.items() if namespace.schema in name]
+            own = [each.local_name for each in temporary if each.namespace == namespace]
             if len(own) >= TEMPORARY_MAX and name.local not in own:
                 message = f"a session can have at most {TEMPORARY_MAX} temporary objects"
                 raise PostgresError("54000", message, hint="Drop some, or use DISCARD TEMP.")

@@ -1,7 +1,7 @@
 """Parses, classifies and binds one statement, without a cache."""
 
 from collections.abc import Callable, Mapping, Sequence, Set
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -68,6 +68,18 @@ _OF_SERVER = {
 """The objects whose DDL the server parses, and how their command tags end."""
 
 
+class Expansion(Protocol):
+    """Runs the translation that a statement shares with others; see `parameter_lists`."""
+
+    def source_for(self, parameters: Sequence[Any]) -> Source:
+        """See `Translated.source_for`."""
+
+    def bind(
+        self, parameters: Sequence[Any], session: SystemSession | None
+    ) -> Sequence[Any] | dict[Any, Any]:
+        """See `Translated.bind`."""
+
+
 class Translated(Struct):
     """A bound statement. Callers share it, and must not change it.
 
@@ -121,12 +133,14 @@ class Translated(Struct):
     """The types of the `outputs` in data frames; see `frame_types.of_outputs`."""
     output_oids: tuple[int, ...] = ()
     """The types of the `outputs`, if one of them is JSON, a UUID, or an array of these."""
+    expansion: Expansion | None = None
+    """Set if `source` has other parameters than the statement."""
     is_direct: bool = False
     """Whether `source` runs with the client's parameters as they are, without `source_for` and `bind`."""
 
     def __post_init__(self) -> None:
         self.is_direct = self.specialized is None and not (
-            self.checks or self.unused or self.derived or self.reads_session
+            self.checks or self.unused or self.derived or self.reads_session or self.expansion
         )
 
     def is_current(self, schemas: Mapping[str, TableSchema]) -> bool:
@@ -174,12 +188,16 @@ class Translated(Struct):
 
     def source_for(self, parameters: Sequence[Any]) -> Source:
         """Return the fastest statement that is right for these values, to run with the result of `bind`."""
+        if self.expansion:
+            return self.expansion.source_for(parameters)
         return self.specialized(parameters) if self.specialized else self.source
 
     def bind(
         self, parameters: Sequence[Any], session: SystemSession | None = None
     ) -> Sequence[Any] | dict[Any, Any]:
         """Return the values to run the statement with; raise for those that PostgreSQL would reject."""
+        if self.expansion:
+            return self.expansion.bind(parameters, session)
         if not (self.checks or self.unused or self.derived or self.reads_session):
             return parameters
         values = list(parameters)

@@ -26,7 +26,9 @@ from crescando.sql.tree import Parsed
 if TYPE_CHECKING:
     from crescando.sql.postgres.bulk_updates.translation import BulkUpdates
     from crescando.sql.postgres.diagnosis import Diagnosis, concerns_value
+    from crescando.sql.postgres.parameter_lists import ParameterLists
 else:
+    lazy_import(globals(), "crescando.sql.postgres.parameter_lists", "ParameterLists")
     lazy_import(globals(), "crescando.sql.postgres.bulk_updates.translation", "BulkUpdates")
     lazy_import(globals(), "crescando.sql.postgres.diagnosis", "Diagnosis", "concerns_value")
 
@@ -35,6 +37,9 @@ CACHED_MAX = 1024
 CACHED_LENGTH_MAX = 32_768
 VARIANTS_MAX = 32
 """The number of translations of one shape."""
+
+_SHARED_SAVING = 8
+"""A translation that shares its tree is smaller by about this factor."""
 
 _INSERT = re.compile(r"\b(?:insert(?:\s+or\s+\w+)?|replace)\s+into\b", re.IGNORECASE)
 _BULK = re.compile(r"(?is)(?>.{0,1000}?\bupdate\b).*?\b(?:when\s|from\s*\(\s*values)")
@@ -54,6 +59,10 @@ class PostgresTranslator:
     @cached_property
     def _bulk_updates(self) -> BulkUpdates:
         return BulkUpdates(self._system)
+
+    @cached_property
+    def _parameter_lists(self) -> ParameterLists:
+        return ParameterLists(self._system)
 
     def translate(
         self,
@@ -110,6 +119,10 @@ class PostgresTranslator:
         context = oids, zone, path
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+        if "$8" in text and (shared := self._parameter_lists.translate(text, schemas, oids)):
+            if len(text) <= CACHED_LENGTH_MAX:
+                self._exact.put((text, context), shared, n_bytes=statement_bytes(text) // _SHARED_SAVING)
+            return shared
         statement = parsed or Statement(text)
         translated, template = bound_in_any_case(
             statement, schemas, partial(self._bound, schemas, oids), is_embedded=self._system is None

@@ -274,9 +274,9 @@ class WriteBinder(SelectBinder):
             for key in known
         ]
         if any(x.parameter for key in known for x in key):
-            self.inputs.checks.append(partial(_check_distinct, sources))
+            self.inputs.checks.append(partial(check_distinct, sources))
         else:
-            _check_distinct(sources, [])
+            check_distinct(sources, [])
 
     def _assignments(self, node: Node, schema: TableSchema) -> list[Node]:
         if set_calls(node.expressions):
@@ -375,7 +375,7 @@ def _check_zero(index: int, position: int, parameters: list[Any]) -> None:
         raise xmax.refusal(position)
 
 
-def _check_distinct(sources: Sequence[Sequence[int | str]], parameters: list[Any]) -> None:
+def check_distinct(sources: Sequence[Sequence[int | str]], parameters: list[Any]) -> None:
     """Check keys that consist of the indexes of parameters and the trees of other values."""
     keys = [tuple(parameters[x] if isinstance(x, int) else (x,) for x in key) for key in sources]
     complete = [key for key in keys if None not in key]

@@ -27,9 +27,10 @@ _SIGNALS = signal.SIGINT, signal.SIGTERM
 
 _CLOSE_S = 10.0
 
-_COLLECTOR_THRESHOLDS = 10_000, 200, 50
+_COLLECTOR_THRESHOLDS = 10_000, 10, 2
 """Most new objects here belong to cached plans and survive. Traversing ten times as many at once, as
-`tune_interpreter` does, pauses a statement for about 60 ms."""
+`tune_interpreter` does, pauses a statement for about 60 ms. Evicted plans have cycles and are old, so the
+older generations must be collected too, or their memory would keep growing for days."""
 
 _log = get_logger(__name__)
 _log.setLevel(logging.INFO)  # The log is the only confirmation of a reload.

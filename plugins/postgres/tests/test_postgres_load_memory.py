@@ -54,7 +54,7 @@ def test_parallel_loads_stay_near_the_limit(tmp_path):
         peak_kib = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{server.pid}/status").read_text())[1])
 
         assert connection.execute("SELECT count(*) FROM page").fetchone() == (n_rows,)
-        assert peak_kib < 1.5 * (512 << 10)
+        assert peak_kib < 1.2 * (512 << 10)
 
 
 def test_a_limit_on_the_address_space_leaves_room_for_rows(tmp_path):

@@ -43,6 +43,7 @@ from crescando.cluster.nodes.server.lifecycle import (
     EXIT_OK,
     EXIT_REFUSED,
     READY_S,
+    RUNNING_POLL_S,
     STOP_TIMEOUT_S,
 )
 from crescando.cluster.nodes.server.systemd import notify
@@ -241,10 +242,10 @@ class Launcher:
     def watch(self, until: Callable[[], bool] = lambda: False) -> None:
         """Start added nodes and restart those that exit, until a stop signal or until `until` is true."""
         while not self._is_over and not until():
-            self._supervise()
+            self._supervise(POLL_S if self._restarts else RUNNING_POLL_S)
 
-    def _supervise(self) -> None:
-        self._read_output(POLL_S)
+    def _supervise(self, wait_s: float = POLL_S) -> None:
+        self._read_output(wait_s)
         self._schedule_additions()
         if self._reap() | self._restart_due():
             try:

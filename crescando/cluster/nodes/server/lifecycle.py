@@ -45,6 +45,9 @@ STOP_TIMEOUT_S = 10.0
 
 POLL_S = 0.05
 
+RUNNING_POLL_S = 0.2
+"""How often a running node, or its launcher, looks for a request to stop."""
+
 
 def make_node(
     file: ClusterFile,
@@ -127,8 +130,8 @@ def run_node(
             tune_interpreter()
             if _await_readiness(node, ends_wait):
                 ready()
-        while not should_stop() and not node.ended.is_set():
-            time.sleep(POLL_S)
+        while not should_stop() and not node.ended.wait(RUNNING_POLL_S):
+            pass
         if signals and not is_cluster_stopping():
             obstacle = node.hand_over(is_hurried)
             node.drain(is_hurried)

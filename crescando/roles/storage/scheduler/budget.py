@@ -11,11 +11,13 @@ refute an overestimate, so larger ones are tried periodically (`Trials`). The fi
 admitted. Estimates affect when an operation runs, never its result.
 """
 
+from collections import OrderedDict
 from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
 import msgspec
 
+from crescando.common.heavy_entries import HEAVY_ENTRIES, shape_bytes
 from crescando.compute.statement.operations import Operations
 from crescando.compute.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape
 from crescando.roles.limits import CYCLE_S
@@ -219,7 +221,7 @@ class CostModel:
 
     def __init__(self) -> None:
         self.trials = Trials()
-        self._by_shape: dict[int, ShapeCost] = {}
+        self._by_shape: OrderedDict[int, ShapeCost] = OrderedDict()
         self._shared: WeakValueDictionary[int, ScanCost] = WeakValueDictionary()
 
     def of(self, shape: Shape) -> ShapeCost:
@@ -227,7 +229,7 @@ class CostModel:
         found = self._by_shape.get(id(shape))
         if found is None:
             if len(self._by_shape) >= SHAPES_MAX:
-                del self._by_shape[next(iter(self._by_shape))]
+                self._by_shape.popitem(last=False)
             is_shared = _shares_scan(shape)
             scan = ScanCost(is_shared=is_shared)
             if is_shared:
@@ -235,6 +237,7 @@ class CostModel:
             found = self._by_shape[id(shape)] = ShapeCost(
                 shape, scan, shape.kind is Kind.READ, UNTRIED_WEIGHT
             )
+            HEAVY_ENTRIES.add(self._by_shape, id(shape), shape_bytes(shape.encode()))
         return found
 
     def add_weights(self, batch: OperationBatch, start: int, stop: int, weights: Weights) -> Weights:

@@ -1,10 +1,13 @@
 """Cache decoded shapes, and decode long runs of one shape into columns, for `deliveries`."""
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 import msgspec
 import numpy as np
 
+from crescando.common.heavy_entries import HEAVY_ENTRIES, shape_bytes
 from crescando.compute.statement.operations import Operations
 from crescando.compute.statement.shape import Kind, Shape
 from crescando.engine.decoding import parameter_types, read_calls, read_columns
@@ -28,7 +31,7 @@ class ShapeCache:
         self._n_max = n_max
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._known: dict[bytes, DecodedShape | None] = {}
+        self._known: OrderedDict[bytes, DecodedShape | None] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._known)
@@ -38,18 +41,28 @@ class ShapeCache:
 
     def of(self, body: bytes) -> DecodedShape | None:
         """Return the decoded shape, or None if it is malformed."""
-        if body not in self._known:
+        try:
+            return self._known[body]
+        except KeyError:
             self._bytes += len(body)
-            while self._known and (len(self._known) >= self._n_max or self._bytes > self._bytes_max):
-                oldest = next(iter(self._known))
-                del self._known[oldest]
+        with suppress(KeyError):  # None is left.
+            while len(self._known) >= self._n_max or self._bytes > self._bytes_max:
+                oldest, _ = self._known.popitem(last=False)
                 self._bytes -= len(oldest)
-            try:
-                shape = Shape.decode(body)
-                self._known[body] = DecodedShape(shape, parameter_types(shape))
-            except msgspec.MsgspecError, ValueError, RecursionError:
-                self._known[body] = None
-        return self._known[body]
+        try:
+            shape = Shape.decode(body)
+            decoded = DecodedShape(shape, parameter_types(shape))
+        except msgspec.MsgspecError, ValueError, RecursionError:
+            decoded = None
+        self._known[body] = decoded
+        HEAVY_ENTRIES.add(self, body, shape_bytes(body))
+        return decoded
+
+    def pop(self, key: bytes, default: None) -> None:
+        """Evict a shape, in any thread; see `heavy_entries`."""
+        with suppress(KeyError):
+            del self._known[key]
+            self._bytes -= len(key)
 
 
 RUN_MIN = 64

@@ -14,13 +14,13 @@ _COMMENT = r"--[^\r\n]*+|/\*(?:[^*/]++|\*(?!/)|/(?!\*))*+\*/"
 _QUOTED = r'"(?:[^"]++|"")++"'
 _NAME = rf"(?:[A-Za-z_]\w*+|{_QUOTED})"
 _COLUMN = rf"{_NAME}(?:\.{_NAME})*+"
-_PARAMETER = r"\$[1-9][0-9]{0,4}+"
-_VALUE = rf"(?:-?{NUMERAL}|{_PARAMETER}|{STRING}|{ESCAPED}|(?i:null|true|false))"
+PARAMETER = r"\$[1-9][0-9]{0,4}+"
+_VALUE = rf"(?:-?{NUMERAL}|{PARAMETER}|{STRING}|{ESCAPED}|(?i:null|true|false))"
 _TYPE = (
     r"(?i:(?:varchar|character varying)\(\d++\)|[a-z]\w*+(?: precision| varying| with(?:out)? time zone)?)"
 )
-_CAST = rf"(?:::{_TYPE}){{0,2}}"
-_CELL = _VALUE + _CAST
+CAST = rf"(?:::{_TYPE}){{0,2}}"
+_CELL = _VALUE + CAST
 _FURTHER = f"{{{ROWS_MIN - 1},}}+"
 _RESULT = rf"\s++(?i:then)\s++{_CELL}\s++"
 _ROW = rf"\(\s*+{_CELL}(?:\s*+,\s*+{_CELL})*+\s*+\)"
@@ -37,18 +37,19 @@ _START = re.compile(
     rf"(?:\s++|{_COMMENT})*+(?i:(?:explain\s*+(?:\([\w\s,]*+\)\s*+|(?:analyze|verbose)\s++)*+)?update)\b",
     re.ASCII,
 )
-_PART = re.compile(
-    rf"{_CASE}|{_VALUES}|{_IN}|(?P<parameter>{_PARAMETER})(?![\w$])"
-    rf"|{ESCAPED}|{STRING}|{_QUOTED}|{_COMMENT}|\w[\w$]*+|(?P<unread>\$|/\*|[^\0-\x7f])",
-    re.ASCII,
+TOKEN = (
+    rf"(?P<parameter>{PARAMETER})(?![\w$])"
+    rf"|{ESCAPED}|{STRING}|{_QUOTED}|{_COMMENT}|\w[\w$]*+|(?P<unread>\$|/\*|[^\0-\x7f])"
 )
-"""Matches a list, a parameter, or a token within which neither can begin."""
+"""Matches a parameter, or a token within which neither a parameter nor a list can begin."""
+
+_PART = re.compile(rf"{_CASE}|{_VALUES}|{_IN}|{TOKEN}", re.ASCII)
 
 _BRANCH = re.compile(
-    rf"(?i:when)\s++(?:\(?{_COLUMN}\s*+=\s*+)?({_VALUE})({_CAST})\)?\s++(?i:then)\s++({_VALUE})({_CAST})",
+    rf"(?i:when)\s++(?:\(?{_COLUMN}\s*+=\s*+)?({_VALUE})({CAST})\)?\s++(?i:then)\s++({_VALUE})({CAST})",
     re.ASCII,
 )
-_ITEM = re.compile(rf"({_VALUE})({_CAST})\s*+([,)])", re.ASCII)
+_ITEM = re.compile(rf"({_VALUE})({CAST})\s*+([,)])", re.ASCII)
 _WITHOUT_DEFAULT = re.compile(r"(?i:(?:else\s++null\s++)?end)\b", re.ASCII)
 
 

@@ -96,13 +96,13 @@ class BulkUpdates:
         statement = Statement(form.text)
         rewrite = Rewrite(statement._body, form.lists, one_row.parameter_oids)
         translated, _ = statement.bound(schemas, rewrite.oids, self._system)
-        if translated.outputs != one_row.outputs or not _is_one_request(translated, schemas):
+        if translated.outputs != one_row.outputs or not is_one_request(translated, schemas):
             raise UnsuitedError
         stores = [storing(one_row.parameter_oids[each.values], each.length) for each in rewrite.lookups]
         return _Shared(translated, one_row.parameter_oids, rewrite, stores)
 
 
-def _is_one_request(translated: Translated, schemas: Mapping[str, TableSchema]) -> bool:
+def is_one_request(translated: Translated, schemas: Mapping[str, TableSchema]) -> bool:
     """Return whether storage evaluates the whole write, with the parameters as they are."""
     if translated.derived or translated.specialized or translated.reads_session:
         return False
