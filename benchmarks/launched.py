@@ -54,7 +54,8 @@ def wait_until_quiet(group: Group, pids: Collection[int]) -> None:
 class Cluster:
     """Three routers, one supervisor and the storage processes, with a connected administrator.
 
-    Other settings are defaults, except that a failed node stays down unless the launcher `restarts` it.
+    Other settings are defaults, except that a failed node stays down unless the launcher `restarts` it,
+    and that storage keeps no results unless it `reuses` them.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class Cluster:
         standbys: int = 0,
         restarts: bool = False,
         is_durable: bool = False,
+        reuses: bool = False,
         more_toml: str = "",
     ) -> None:
         if command := compiling():
@@ -78,12 +80,12 @@ class Cluster:
             settings = f"replication = {replication}\nrestart = {str(restarts).lower()}\n"
             if not is_durable:
                 settings += "data_dir = ':memory:'\n"
-            self._start(storages, standbys, settings + more_toml)
+            self._start(storages, standbys, settings + more_toml, "" if reuses else no_reuse_setting())
         except BaseException:
             self.close()
             raise
 
-    def _start(self, storages: int, standbys: int, settings: str) -> None:
+    def _start(self, storages: int, standbys: int, settings: str, of_storages: str) -> None:
         folder = self._group.folder
         counts = {"r": ROUTERS, "s": storages + standbys, "u": 1}
         nodes = [f"{role}{number}" for role, count in counts.items() for number in range(1, count + 1)]
@@ -91,7 +93,7 @@ class Cluster:
         (folder / "cluster.toml").write_text(
             f"[cluster]\nname = 'bench'\ncertificates = '{folder}/certs'\n{settings}"
             f"[routers]\ncount = {ROUTERS}\n"
-            f"[storages]\ncount = {storages}\nstandby = {standbys}\n{no_reuse_setting()}"
+            f"[storages]\ncount = {storages}\nstandby = {standbys}\n{of_storages}"
             "[supers]\ncount = 1\n"
             "[addresses]\n" + "".join(f"{node} = '{address}'\n" for node, address in addresses.items())
         )

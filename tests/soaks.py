@@ -92,6 +92,11 @@ SOAKS = {
     ),
     "differential": Soak("Compare every engine layout with SQLite", "{python} -m tests.engine.soak"),
     "engine": Soak("Check that memory stays flat for ten minutes", "{python} -m tests.engine.churn"),
+    "ageing": Soak(
+        "Check that a server and three replicas neither grow nor slow down over many statements",
+        "{python} -m plugins.postgres.tests.postgres_ageing {seeds}",
+        1_000_000,
+    ),
     "certificates": Soak(
         "Renew certificates under load for five minutes", "{python} -m tests.cluster.nodes.rotation"
     ),
