@@ -1,7 +1,7 @@
 """What a session remembers of its use of sequences."""
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from crescando.catalog.sequences import Sequence, sequence_name, sequences_of
 from crescando.client.futures.waiting import Steps
@@ -18,19 +18,8 @@ def _key(schema: TableSchema, column: ColumnDef) -> tuple[int, int]:
     return schema.id if schema.view else schema.stable_id, column.id
 
 
-class CachedCatalog(Protocol):
-    """What `CurrentValues` needs of a backend's catalog."""
-
-    @property
-    def tables(self) -> Mapping[str, TableSchema]:
-        """The cached tables."""
-
-    def is_current(self, schema: TableSchema | None) -> bool:
-        """Return whether a schema still denotes a table, which may be that of an open transaction."""
-
-
 class CurrentValues:
-    """The results of ``currval`` and ``lastval``. `catalog` is that of the session's backend.
+    """The results of ``currval`` and ``lastval``. `stored` returns `CachedCatalog.stored`.
 
     Attributes
     ----------
@@ -44,9 +33,9 @@ class CurrentValues:
         Set by the session: waits on its behalf for the DDL that has locked a sequence's host.
     """
 
-    def __init__(self, catalog: CachedCatalog) -> None:
-        self._catalog, self._n_swept = catalog, 0
-        self._values: dict[tuple[int, int], tuple[int, TableSchema]] = {}
+    def __init__(self, stored: Callable[[], Any]) -> None:
+        self._stored, self._n_swept = stored, 0
+        self._values: dict[tuple[int, int], int] = {}
         self._latest: tuple[int, int] | None = None
         self.is_read_only: Callable[[], bool] = bool
         self.authorize: Callable[[str, str], None] | None = None
@@ -61,25 +50,26 @@ class CurrentValues:
     def record(self, schema: TableSchema, column: ColumnDef, value: int) -> None:
         """Note a value that was generated for a column."""
         key = self._latest = _key(schema, column)
-        self._values[key] = value, schema
+        self._values[key] = value
         if len(self._values) > SWEPT_MIN + 2 * self._n_swept:
             self._forget_dropped()
 
     def _forget_dropped(self) -> None:
-        ids = {key for each in self._catalog.tables.values() for key in (each.id, each.stable_id)}
-        for key, (_, schema) in self._values.copy().items():
-            if key[0] not in ids and not self._catalog.is_current(schema):  # It may be uncommitted.
+        catalog = self._stored()
+        ids = {key for each in catalog.tables for key in (each.id, each.stable_id)}
+        ids.update(key for each in catalog.drafts for key in each.reserved)
+        for key in self._values.copy():
+            if key[0] not in ids and key[0] < catalog.next_table:
                 self._values.pop(key, None)
         self._n_swept = len(self._values)
 
     def assign(self, sequence: Sequence, value: int) -> None:
         """Note the value of ``setval``."""
-        self._values[_key(*sequence)] = value, sequence.host
+        self._values[_key(*sequence)] = value
 
     def of(self, sequence: Sequence) -> int | None:
         """Return ``currval``, if it is defined."""
-        found = self._values.get(_key(*sequence))
-        return None if found is None else found[0]
+        return self._values.get(_key(*sequence))
 
     def last(self, entries: Iterable[TableSchema]) -> int | None:
         """Return ``lastval``, if its sequence still exists."""

@@ -21,6 +21,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
 from itertools import repeat
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
@@ -374,7 +375,7 @@ class Dispatcher:
     @cached_property
     def current_values(self) -> CurrentValues:
         """On `home`, the session's latest values of sequences."""
-        return CurrentValues(self.root.backend.catalog)
+        return CurrentValues(partial(attrgetter("catalog.stored"), self.root.backend))
 
     def check_writable(self) -> None:
         """Raise `ReadOnlyError` if this is a read-only transaction."""

@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 
 import crescando
+from crescando.certificates import Authority
 from crescando.cluster.nodes.clusterfile import read_cluster_file
 from crescando.cluster.nodes.monitor.endpoints import MonitoringServer
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.spec import ClusterSpec, HealingPolicy
+from crescando.tools.cli.main import main
 from tests.cluster.nodes.clusters import PATIENCE_S, until
 from tests.cluster.nodes.scraping import get, scrape
 
@@ -40,6 +42,7 @@ def test_endpoints_follow_a_store_through_failures():
         assert metrics["memory_limit_bytes"]["s1"] > metrics["data_bytes"]["s1"] > 0
         section = GUIDE.read_text(encoding="utf-8").partition("## Metrics")[2]
         documented = re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
+        documented.remove("backup_age_seconds")  # There has been no backup.
         only_on_nodes = ("node_", "disk_", "link_", "certificate_", "cluster_faulty_node")
         assert set(metrics) == {"build_info", *(x for x in documented if not x.startswith(only_on_nodes))}
         assert get(port, "/metrics", Accept="application/openmetrics-text")[1].endswith("# EOF\n")
@@ -121,3 +124,14 @@ def test_the_alert_rules_use_documented_metrics():
 
     assert len(used) > 10
     assert used <= set(re.findall(r"`(\w+)`", (docs / "reference/monitoring.md").read_text()))
+
+
+def test_a_backup_through_a_url_sets_the_age_of_the_last_backup(tmp_path):
+    Authority.create(certs := tmp_path / "certs").issue("client/app")
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t AS SELECT 1 AS n")
+        url, port = store.serve("127.0.0.1:0", tls=certs), serve(store)
+        assert "backup_age_seconds" not in scrape(port)
+        assert main(["backup", str(tmp_path / "backups"), "--db", url, "--tls", str(certs)]) == 0
+        until(lambda: "backup_age_seconds" in scrape(port), "the backup is noted")
+        assert 0 <= scrape(port)["backup_age_seconds"]["s1"] < PATIENCE_S
