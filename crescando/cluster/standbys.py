@@ -61,6 +61,7 @@ class Standbys:
         if me.role == "storage":
             engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(me.node), None)
             core = self._assembly.storage(me, routers, journal)
+            core.pins.store = self._stored.id if self._stored else ""
             core.is_restored = self._stored is not None
             # An initial ring member owns its ranges from the start; a joining process owns none.
             engine.set_ranges(self._assembly.config.owned_arcs(me))

@@ -146,7 +146,8 @@ class LocalStore:
         if report_outcomes is not None:
             report_outcomes(recovery)
         directory.prepare(recovery)
-        directory.commit(marker.store or new_id, marker.generation + 1)
+        self.id = marker.store or new_id
+        directory.commit(self.id, marker.generation + 1)
 
     def storage(self, me: ProcessId) -> tuple[Engine, Journal]:
         """Return the engine and the journal of a storage process that is about to start."""
@@ -185,6 +186,7 @@ class ReadOnlyStore:
                 source.describe(""), "has no store; correct the path, or omit read_only to create one"
             )
         check_kind(source, marker, "embedded")
+        self.id = marker.store
         recovery, self.assembly = _recover_embedded(source, marker, spec)
         self._engines = {
             me: restored(me, self.assembly.config, recovery, partial(make_engine, me.node))[0]

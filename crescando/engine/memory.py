@@ -12,6 +12,7 @@ UNRESERVED_BYTES = 1 << 20
 
 
 COPY_MARGIN_BYTES = 64 << 20
+"""The part of the margin that queries leave to writes which a copy of stored strings may use."""
 
 
 class NoRoomError(Exception):

@@ -23,6 +23,14 @@ class VisibleSchemas:
                 new = catalog
                 if HIDDEN in "".join(catalog):
                     new = {name: schema for name, schema in catalog.items() if not name.startswith(HIDDEN)}
-                self._recent.appendleft(found := (catalog, next((x for _, x in recent if x == new), new)))
+                self._recent.appendleft(
+                    found := (catalog, next((x for _, x in recent if _are_equal(x, new)), new))
+                )
             _, visible = self._latest = found
         return visible
+
+
+def _are_equal(first: Catalog, second: Catalog) -> bool:
+    """Compare two catalogs, beginning with the newest table, in which they usually differ."""
+    newest = next(reversed(list(first)), "")
+    return first.get(newest) == second.get(newest) and first == second

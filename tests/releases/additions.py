@@ -38,6 +38,7 @@ ADDITIONS = [
     Addition("protocol.KeepPin", 12, "Only a client of level 12 sends it."),
     Addition("protocol.FetchPinned.block", 12, _BLOCKS),
     Addition("protocol.PinHolding.blocks", 12, _BLOCKS),
+    Addition("protocol.PinHolding.store", 12, "An older client ignores it, and starts no series of backups."),
     Addition("protocol.ReleasePin.backup_time", 12, "An older node ignores it, and has no such metric."),
     Addition("routing.Pin.salt", 12, _BLOCKS),
     Addition("routing.Votes.run", 12, _SPECULATIVE),

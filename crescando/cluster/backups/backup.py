@@ -1,6 +1,7 @@
 """Take a backup: read a pin of all tables, and write the rows that the folder's latest backup lacks."""
 
 import os
+import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -18,12 +19,18 @@ from crescando.cluster.backups.folders import Folder, folder_at
 from crescando.cluster.backups.parquet import BackupWriter
 from crescando.cluster.backups.requests import backend_of, check_session, fetch_config, fetch_counters
 from crescando.cluster.backups.routing_state import with_routing
-from crescando.cluster.backups.series import MANIFESTS, PARTS, SeriesWriter, manifest_names, time_of
+from crescando.cluster.backups.series import (
+    OTHER_STORE,
+    PARTS,
+    SeriesWriter,
+    load_manifest,
+    manifest_names,
+    time_of,
+)
 from crescando.cluster.backups.units import ReplicaLostError, TableUnits
 from crescando.cluster.session.store import Session
 from crescando.composition.durability.catalog import settled, table_of
 from crescando.composition.durability.format import Counter, Manifest, State
-from crescando.composition.durability.manifest import read_manifest
 from crescando.composition.durability.progress import Progress
 from crescando.compute.statement.shape import Column
 from crescando.errors import DiskError, SnapshotExpiredError, SpecError
@@ -76,10 +83,15 @@ def list_backups(path: str | os.PathLike[str]) -> list[Backup]:
     Raises
     ------
     DiskError
-        If there is none, or a manifest is damaged.
+        If there is none. A backup whose manifest is damaged is omitted, with a warning.
     """
-    folder = folder_at(path)
-    return [summary_of(folder, x, read_manifest(folder, MANIFESTS, x)) for x in manifest_names(folder)]
+    folder, found = folder_at(path), []
+    for name in manifest_names(folder):
+        try:
+            found.append(summary_of(folder, name, load_manifest(folder, name)))
+        except DiskError as error:
+            warnings.warn(str(error), stacklevel=2)
+    return found
 
 
 @procedure
@@ -123,25 +135,23 @@ def _backup(store: Session, folder: Folder, keep: int | timedelta | None) -> Bac
         time = datetime.now(UTC)  # After the pin, so that the backup has no write that is later.
         # Counters are not pinned. If a table is gone by now, a restore derives its counters from its keys.
         state = _pinned_state(pinned, fetch_counters(store))
-        config = fetch_config(store)
-        state = with_routing(state, config, next(iter(pinned._holdings.values())).routing_state)
+        config, holding = fetch_config(store), next(iter(pinned._holdings.values()))
+        state = with_routing(state, config, holding.routing_state)
         if not state.tables:
             raise SpecError("the store has only temporary or uncommitted tables, which a backup omits")
         # Until an upgrade is final, the previous release must be able to restore it.
-        with series.announced(DISK_FORMATS[min(level_of(config), LEVEL)]):
-            previous = series.latest()
-            if previous and {x.name for x in previous.state.tables}.isdisjoint(x.name for x in state.tables):
-                problem = (
-                    "already holds backups that have none of this store's tables; choose a new directory"
-                )
-                raise DiskError(folder.describe(""), problem)
-            writer = BackupWriter(series, previous)
+        with series.announced(DISK_FORMATS[min(level_of(config), LEVEL)], holding.store):
+            previous, names = series.latest(), {each.name for each in state.tables}
+            # A store in memory has no id.
+            if previous and not holding.store and names.isdisjoint(x.name for x in previous.state.tables):
+                raise DiskError(folder.describe(""), OTHER_STORE)
+            writer = BackupWriter(series, previous, time)
             _write_tables(pinned, state, writer, Progress(f"backing up to {folder.describe('')}"))
             manifest = Manifest(1, pinned.position, state, (FULL_RING,), files=tuple(writer.files))
             name = series.publish(manifest, time)
             pinned._backup_time = int(time.timestamp())
             if keep is not None:
-                series.expire(keep, time)
+                series.expire(keep)
     return summary_of(folder, name, manifest, writer.written_bytes)
 
 

@@ -14,7 +14,7 @@ from crescando.errors import DiskError, SpecError
 SCHEMES = "s3", "gs", "gcs", "abfs", "abfss"
 """The stores of `pyarrow.fs` in which a file appears whole or not at all."""
 
-_SECRETS = re.compile(r"(?<=://)[^@?]*:.*@|\?.*")
+_SECRETS = re.compile(r"(?<=://)[^@?/]*:[^@]*@(?:[^/]*@)?|\?.*")
 
 
 class LocalFolder(LocalSource):
@@ -124,7 +124,9 @@ class RemoteFolder:
             yield
         except (OSError, pa.ArrowException) as error:
             reason = str(error).replace(self._url, self._shown).rstrip(". \n")
-            fix = "check the URL, the credentials and the service, then repeat the command"
+            fix = "check the credentials, their permissions and the service"
+            if done == "opened":
+                fix = "check the URL, in which special characters must be percent-encoded"
             raise DiskError(self.describe(path), f"cannot be {done}: {reason}; {fix}") from None
 
 

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Sequence
+from datetime import datetime
 from hashlib import sha256
 from itertools import count
 from posixpath import dirname
@@ -14,6 +15,7 @@ from crescando.catalog.datatypes.vardecimal import VARDECIMAL
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.arrow_results import result_array
 from crescando.client.data.arrow_stored import stored_arrow
+from crescando.cluster.backups.folders import Folder
 from crescando.cluster.backups.series import PARTS, SeriesWriter
 from crescando.composition.durability import format as stored
 from crescando.composition.durability.parquet import stored_column
@@ -59,8 +61,22 @@ def portable_column(array: Any, kind: DataType) -> Column:
     return column_from_arrow(numbers, ColumnDef("value", kind))
 
 
+def is_intact(folder: Folder, file: stored.File) -> bool:
+    """Read a part, and return whether it has its checksum."""
+    data = folder.read(f"{PARTS}/{file.name}")
+    return (len(data), crc32(data)) == (file.size, file.crc32)
+
+
+def _is_check_due(file: stored.File, since: datetime, now: datetime) -> bool:
+    """Return whether a part's time of day, which derives from its name, lies between two backups."""
+    day_s = 86_400
+    return (now.timestamp() - crc32(file.name.encode())) % day_s < (now - since).total_seconds()
+
+
 class BackupWriter:
     """Writes the parts of a backup, except those that the `previous` one has.
+
+    Each shared part is verified about once a day, and written again if it is damaged.
 
     Attributes
     ----------
@@ -72,7 +88,7 @@ class BackupWriter:
         The size of the new parts.
     """
 
-    def __init__(self, series: SeriesWriter, previous: stored.Manifest | None) -> None:
+    def __init__(self, series: SeriesWriter, previous: stored.Manifest | None, time: datetime) -> None:
         self.files: list[stored.File] = []
         self.known: dict[str, list[stored.File]] = {}
         self.written_bytes = 0
@@ -83,7 +99,8 @@ class BackupWriter:
         sizes, damaged = series.folder.sizes(PARTS), {""}
         for file in previous.files if previous else ():
             self.known.setdefault(file.origin, []).append(file)
-            if sizes.get(file.name) == file.size:
+            is_due = _is_check_due(file, series.previous_time, time)
+            if sizes.get(file.name) == file.size and (not is_due or is_intact(series.folder, file)):
                 self._remember(file)
             else:
                 damaged.add(file.origin)
@@ -133,8 +150,8 @@ class BackupWriter:
         pq.write_table(rows.combine_chunks(), sink, len(rows), use_dictionary=False, write_statistics=False)
         data, directory = memoryview(sink.getvalue()), _table_directory(schema)
         digest = sha256(data).hexdigest()
-        equal = (x.name for x in self._by_content.get((directory, digest), ()) if x.name not in self._used)
-        name = next(equal, "")
+        equal = (x for x in self._by_content.get((directory, digest), ()) if x.name not in self._used)
+        name = next((each.name for each in equal if is_intact(self._series.folder, each)), "")
         is_new = not name
         name = name or f"{directory}/{self._series.name}-{next(self._numbers):06}.parquet"
         file = stored.File(name, schema.id, "", types, len(rows), len(data), crc32(data), origin, digest)

@@ -14,17 +14,16 @@ from typing import NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
-from zlib_ng.zlib_ng import crc32
 
 from crescando.catalog.constraints import Constraint, ForeignKey
-from crescando.catalog.names import ENTRY_KINDS, marker_of, resolve_name
-from crescando.catalog.sequences import counter_key
+from crescando.catalog.names import ENTRY_KINDS, local_name_of, marker_of, resolve_name
+from crescando.catalog.sequences import counter_key, find_sequence
 from crescando.client.alteration.changes import alter_table
 from crescando.client.futures.procedures import procedure
 from crescando.cluster.backups.backup import Backup, summary_of
 from crescando.cluster.backups.copies import copy_of
 from crescando.cluster.backups.folders import Folder, folder_at
-from crescando.cluster.backups.parquet import portable_column
+from crescando.cluster.backups.parquet import is_intact, portable_column
 from crescando.cluster.backups.requests import (
     backend_of,
     check_session,
@@ -34,13 +33,12 @@ from crescando.cluster.backups.requests import (
     result_of,
 )
 from crescando.cluster.backups.routing_state import RoutingRestore
-from crescando.cluster.backups.series import MANIFESTS, PARTS, manifest_names, time_of
+from crescando.cluster.backups.series import MANIFESTS, PARTS, load_manifest, manifest_names, time_of
 from crescando.cluster.session.store import Session
 from crescando.common.clock import time
 from crescando.composition.durability.catalog import schemas_of
 from crescando.composition.durability.directory import read_marker
 from crescando.composition.durability.format import Manifest, State
-from crescando.composition.durability.manifest import read_manifest
 from crescando.composition.durability.parquet import read_chunks
 from crescando.composition.durability.progress import Progress
 from crescando.compute.statement.partitioner import RejectedKeyError
@@ -139,7 +137,10 @@ def find_backup(path: str | os.PathLike[str], at: datetime | None) -> Source:
     folder = folder_at(path)
     names = manifest_names(folder)
     if at is not None:
-        at = at if at.tzinfo else at.astimezone()
+        try:
+            at = at if at.tzinfo else at.astimezone()
+        except ValueError, OverflowError:
+            raise SpecError(f"the time {at} is out of range; omit it to use the latest backup") from None
         times = {each: taken for each in names if (taken := time_of(each))}
         if not times:
             raise DiskError(
@@ -149,19 +150,18 @@ def find_backup(path: str | os.PathLike[str], at: datetime | None) -> Source:
             first = min(times.values()).astimezone(at.tzinfo).isoformat(" ")
             problem = f"has no backup from before {at.isoformat(' ')}; specify a time from {first} on"
             raise DiskError(folder.describe(""), problem)
-    return Source(folder, names[-1], read_manifest(folder, MANIFESTS, names[-1]))
+    return Source(folder, names[-1], load_manifest(folder, names[-1]))
 
 
 def _verify(source: Source, tables: set[int], progress: Progress) -> None:
     """Raise `DiskError` for the first damaged part of some tables."""
     files = [each for each in source.manifest.files if each.table in tables]
     for number, file in enumerate(files, 1):
-        data = source.folder.read(path := f"{PARTS}/{file.name}")
-        if (len(data), crc32(data)) != (file.size, file.crc32):
+        if not is_intact(source.folder, file):
             raise DiskError(
-                source.folder.describe(path),
-                "does not match its checksum; put the intact file back, or delete it, so that the next "
-                "backup writes it again, and restore an earlier backup",
+                source.folder.describe(f"{PARTS}/{file.name}"),
+                "does not match its checksum; put the intact file back, or restore a backup or a table "
+                "that does not use it",
             )
         progress.update(f"verified {number:,} of {len(files):,} files")
 
@@ -174,8 +174,10 @@ def _restore_copy(store: Session, source: Source, table: str, name: str) -> Back
         raise UnknownTableError(table, tuple(x.name for x in schemas.values() if not x.view))
     if saved.view:
         raise SpecError(f"{table!r} is a view and stores no rows; restore the tables that it reads")
-    if name in catalog:
-        raise SpecError(f"table {name!r} already exists; drop it, or choose another name")
+    if name in catalog or find_sequence(catalog, name):
+        raise SpecError(f"relation {name!r} already exists; drop it, or choose another name")
+    if "." in local_name_of(name, catalog) and "." not in saved.local_name:
+        raise SpecError(f"the schema of {name!r} does not exist; create it, or choose another name")
     progress = Progress(f"restoring {source.folder.describe('')}")
     _verify(source, {saved.id}, progress)
     copy = replace(copy_of(saved, name, catalog), partition=_current(saved.partition))

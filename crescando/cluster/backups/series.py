@@ -40,6 +40,11 @@ SERIES_FORMAT = 11
 ABANDONED = timedelta(days=1)
 """In object storage, a writer that has announced itself this long ago counts as dead."""
 
+SKEW = timedelta(minutes=5)
+"""By how much the clock may be behind that which dated the latest backup."""
+
+OTHER_STORE = "already holds the backups of another store; choose a new directory"
+
 _TIME = "%Y%m%dT%H%M%S.%fZ"
 _NAME = re.compile(r"(manifest|writer)-(\d{8}T\d{6}\.\d{6}Z)-\w+\.json")
 
@@ -71,6 +76,17 @@ def manifest_names(folder: Folder) -> list[str]:
     return names
 
 
+def load_manifest(folder: Folder, name: str) -> Manifest:
+    """Return the manifest of a backup; raises `DiskError` if it is missing or damaged."""
+    try:
+        return read_manifest(folder, MANIFESTS, name)
+    except DiskError as error:
+        problem = error.problem.rpartition(";")[0] or error.problem
+        raise DiskError(
+            error.path, f"{problem}; put the file back, or choose an earlier backup by its time"
+        ) from None
+
+
 class SeriesWriter:
     """Adds one backup to a folder, within `announced`. It must be created before the backup's pin.
 
@@ -78,6 +94,8 @@ class SeriesWriter:
     ----------
     name : str
         Unique to this writer, for the names of its parts.
+    previous_time : datetime
+        That of the latest backup so far.
     """
 
     def __init__(self, folder: Folder) -> None:
@@ -86,17 +104,18 @@ class SeriesWriter:
         self._announcement = self._file_name("writer", datetime.now(UTC))
         # The backup must follow those that existed before its pin, even if the clock has been set back.
         times = filter(None, map(time_of, _names(folder, "manifest")))
-        self._earliest = max(times, default=datetime.min.replace(tzinfo=UTC)) + timedelta.resolution
+        self.previous_time = max(times, default=datetime.min.replace(tzinfo=UTC))
+        self._earliest = self.previous_time + timedelta.resolution
 
     def _file_name(self, kind: str, time: datetime) -> str:
         return f"{kind}-{time.strftime(_TIME)}-{self.name}.json"
 
     @contextmanager
-    def announced(self, disk_format: int) -> Iterator[None]:
-        """Prepare the folder. If the block fails, remove the parts that it has written."""
+    def announced(self, disk_format: int, store: str) -> Iterator[None]:
+        """Prepare the folder for the store with some id. If the block fails, remove its new parts."""
         self._format = disk_format
         with self.folder.writing():
-            self._write_marker()
+            self._write_marker(store)
             self.folder.write(f"{MANIFESTS}/{self._announcement}", b"{}")
             try:
                 if not _names(self.folder, "manifest") or len(_names(self.folder, "writer")) > 1:
@@ -109,18 +128,26 @@ class SeriesWriter:
                 raise
             self.folder.remove(f"{MANIFESTS}/{self._announcement}")
 
-    def _write_marker(self) -> None:
+    def _write_marker(self, store: str) -> None:
         found, root = read_marker(self.folder), self.folder.describe("")
         if found is not None and found.kind != "backup":
             raise DiskError(root, "already holds a store; choose a new directory")
         if found is None or not _names(self.folder, "manifest"):
-            self.folder.write(MARKER, msgspec.json.encode(Marker(self._format, self.name, 1, "backup")))
+            owner = store if self._format >= SERIES_FORMAT else self.name  # There it identifies the backup.
+            self.folder.write(MARKER, msgspec.json.encode(Marker(self._format, owner, 1, "backup")))
         elif min(found.format, self._format) < SERIES_FORMAT:
             reason = "was taken" if found.format < SERIES_FORMAT else "cannot be continued"
             raise DiskError(
                 root,
                 f"already holds a backup that {reason} before the upgrade to version 0.9 was final; "
                 "choose a new directory",
+            )
+        elif found.store != store:
+            raise DiskError(root, OTHER_STORE)
+        elif self._earliest > datetime.now(UTC) + SKEW:
+            path = self.folder.describe(f"{MANIFESTS}/{_names(self.folder, 'manifest')[-1]}")
+            raise DiskError(
+                path, "is dated in the future; correct this host's clock, or else delete that file"
             )
 
     def latest(self) -> Manifest | None:
@@ -144,12 +171,14 @@ class SeriesWriter:
         self.folder.write(f"{MANIFESTS}/{name}", encode_manifest(manifest))
         return name
 
-    def expire(self, keep: int | timedelta, time: datetime) -> None:
+    def expire(self, keep: int | timedelta) -> None:
         """Remove all but the latest `keep` backups, or those that no restore to the last `keep` needs."""
         names = _names(self.folder, "manifest")
         if isinstance(keep, timedelta):
+            # It ends at the previous backup, so that one run with a wrong clock removes none that is recent.
             # The last backup before the period still serves a restore to its beginning.
-            keep = 1 + sum(time - (time_of(each) or time) < keep for each in names)
+            end = self.previous_time
+            keep = 1 + sum(end - (time_of(each) or end) < keep for each in names)
         for name in names[:-keep]:
             self.folder.remove(f"{MANIFESTS}/{name}")
         if names[:-keep]:

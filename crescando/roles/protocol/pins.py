@@ -167,6 +167,8 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     blocks : tuple of tuple of tuple of bytes
         For backups, the stamps of its blocks of rows, by table and then by key range. Two blocks of one
         process with equal stamps have the same rows. It is empty if the engine has no blocks.
+    store : str
+        For backups, the id in the marker of its data directory; empty for a store in memory.
     """
 
     position: int
@@ -179,6 +181,7 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     avoided: tuple[int, ...] = ()
     routing_state: bytes = b""
     blocks: tuple[tuple[tuple[bytes, ...], ...], ...] = ()
+    store: str = ""
 
 
 class PinReplicas:

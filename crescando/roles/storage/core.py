@@ -96,6 +96,7 @@ from crescando.routing.control import (
     Pin,
     Publish,
     SetCounter,
+    SetLock,
     Sync,
     Votes,
     decode_control,
@@ -120,7 +121,7 @@ LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 SURVEYED_BYTES = 1 << 14
 """After a cycle with larger writes, the engine looks for tables that have become long."""
 
-UNSURVEYED: tuple[type, ...] = CreateTable, SetCounter
+UNSURVEYED: tuple[type, ...] = CreateTable, SetCounter, SetLock
 """The changes that cannot affect a long table. A survey after each would visit every table."""
 
 _OPERATION = {Operation}

@@ -92,9 +92,6 @@ ECAST_MESSAGES = frozenset(
 )
 """The messages that the router handles itself. All others from routers go to the broadcast."""
 
-NOTICE_S = 1.0
-"""Interval at which an unchanged stability notice is repeated, for a follower that has missed it."""
-
 PULSES_MAX = 256
 """Maximum number of heartbeats per pulse. Further connections are served round-robin."""
 
@@ -135,8 +132,6 @@ class Router[C: Config]:
         self._must_reset = False  # Whether a snapshot has invalidated the leader state.
         self._credit_for = (-1, -1), 0  # The last arguments and result of `RouterLimits.credit`.
         self._pulse_at_s = 0.0
-        self._notice: object = None  # The last stability notice for the followers.
-        self._noticed_s = 0.0
         self._pulsed: deque[ProcessId] = deque()  # The processes yet to get a heartbeat in this rotation.
         self._snapshot_for: dict[ProcessId, None] = {}
         self.peers = RouterPeers(me, broadcast)
@@ -826,9 +821,7 @@ class Router[C: Config]:
             self._out.send.append((peer, Pulse(ballot, outbox.previous if outbox.entries else idle, credit)))
         self._forget_non_members()
         notice = self.log.notice(self.broadcast.learned)
-        if notice != self._notice or now_s >= self._noticed_s + NOTICE_S:
-            self._notice, self._noticed_s = notice, now_s
-            self._out.send.extend((router, notice) for router in self.broadcast.peers)
+        self._out.send.extend((router, notice) for router in self.broadcast.peers)
 
     def _forget_non_members(self) -> None:
         """Discard the window's state for forgotten senders and disconnected non-members."""

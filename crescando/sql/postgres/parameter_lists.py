@@ -38,13 +38,29 @@ _CELL = rf"\s*+{PARAMETER}{CAST}\s*+"
 _ROW = rf"\s*+\({_CELL}(?:,{_CELL})*+\)\s*+"
 _FURTHER = f"{{{ROWS_MIN - 1},}}+"
 _PART = re.compile(
-    rf"(?i:values)(?P<rows>{_ROW}(?:,{_ROW}){_FURTHER})(?!,)"
+    rf"(?i:values)(?P<rows>{_ROW}(?:,{_ROW}){_FURTHER})(?=(?i:on|returning)\b|;|\Z)"
     rf"|(?i:in)\s*+\((?P<items>{_CELL}(?:,{_CELL}){_FURTHER}\))|{TOKEN}",
     re.ASCII,
 )
 _ITEM = re.compile(rf"\$(\d++)({CAST})\s*+([,)])", re.ASCII)
 _INSERT_HEAD = re.compile(r'(?i)\s*+insert\s++into\s(?:"[^"]*+"|(?!\b(?:select|values|with)\b)[^"\'$/-])*+')
 """Matches an INSERT up to its own VALUES."""
+
+_CASTS = {
+    f"::{name}": oid
+    for oid, names in {
+        oids.INT2: "smallint int2",
+        oids.INT4: "integer int int4",
+        oids.INT8: "bigint int8",
+        oids.TEXT: "text",
+        oids.VARCHAR: "varchar",
+        oids.UUID: "uuid",
+    }.items()
+    for name in names.split()
+}
+"""The casts that the items of IN may have, since they only declare a type."""
+
+_KINDS = "query", "insert", "update", "delete"
 
 
 class _Form:
@@ -54,15 +70,15 @@ class _Form:
     ----------
     indexes : list of sequence of int
         For each of its parameters, those of the statement for which it stands.
-    casts : dict of int to str
-        The parameters that stand for the items of IN, with the cast that they have.
+    casts : dict of int to int
+        The parameters that stand for the items of IN, with the type to which they are cast, or 0.
     columns : range
         The parameters that stand for the columns of VALUES.
     """
 
     def __init__(self, text: str) -> None:
         self.indexes: list[Sequence[int]] = []
-        self.casts: dict[int, str] = {}
+        self.casts: dict[int, int] = {}
         self.columns = range(0)
         self._scalars: dict[str, str] = {}
         self.text = _PART.sub(self._replacement, text)
@@ -80,7 +96,9 @@ class _Form:
             case "items":
                 numbers, casts, _ = zip(*_ITEM.findall(found["items"]), strict=True)
                 parameter = self._parameter(numbers, casts)
-                self.casts[len(self.indexes) - 1] = casts[0]
+                if casts[0] and casts[0].lower() not in _CASTS:
+                    raise UnsuitedError
+                self.casts[len(self.indexes) - 1] = _CASTS.get(casts[0].lower(), 0)
                 return f"IN ({parameter}, {parameter})"
             case "parameter":
                 if found[0] not in self._scalars:
@@ -169,11 +187,11 @@ class ParameterLists:
         for at in lists:
             context = inferred[at]
             if cast := form.casts.get(at):
-                (inferred[at],) = self._bound(f"SELECT $1{cast}", (), schemas).parameter_oids
+                inferred[at] = cast
             kinds = {given[index] or inferred[at] for index in form.indexes[at]}
             own[at] = _widest(kinds)
             if at in form.casts:
-                is_narrowed = cast and (cast.endswith(")") or _widest({*kinds, inferred[at]}) != inferred[at])
+                is_narrowed = cast and _widest({*kinds, cast}) != cast
                 if is_narrowed or _family(own[at]) != _family(context) or own[at] not in KEY_TYPES:
                     raise UnsuitedError
                 own[at] = oids.TYPES[own[at]].array_oid
@@ -181,7 +199,7 @@ class ParameterLists:
         for at, indexes in enumerate(form.indexes):
             for index in indexes:
                 given[index] = given[index] or (inferred[at] if at in lists else shared.parameter_oids[at])
-        if not any(shared.used.values()) or shared.kind not in ("query", "insert", "update", "delete"):
+        if not any(shared.used.values()):
             raise UnsuitedError
         keys = [x.args[0][0] for x in shared.checks if isinstance(x, partial) and x.func is check_distinct]
         if form.columns:
@@ -206,7 +224,8 @@ class ParameterLists:
         key = text, tuple(declared), arrays, has_rows, zone, path
         if (known := self._shared.get(key)) is not None and known.is_current(schemas):
             return known
-        statement = Statement(text)
+        if (statement := Statement(text)).kind not in _KINDS:
+            raise UnsuitedError
         for node in list(statement._body.walk()) if arrays else ():
             first = node.expressions[0] if node.key == "in" and node.expressions else node
             if node.key == "in" and first.key == "placeholder" and first.value in arrays:

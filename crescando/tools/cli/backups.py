@@ -75,7 +75,7 @@ def register(commands: Any) -> None:
         "--keep",
         type=_retention,
         metavar="N|DURATION",
-        help="then remove all but this many backups, or those of this period, such as 7d (default: keep all)",
+        help="keep only this many backups, or only those of this period, such as 7d (default: all)",
     )
     command.set_defaults(run=_backup)
     command = _add_command(commands, "restore", "create and fill the tables of a backup")
@@ -142,7 +142,7 @@ def _opened(args: argparse.Namespace, *, only_reads: bool) -> AbstractContextMan
     if "://" in args.db:
         opener = connect_operator if only_reads else connect
         return opener(args.db, tls=args.tls, client=args.client, transport=args.transport)
-    if only_reads and is_missing(args.db):
+    if (only_reads or args.table is not None) and is_missing(args.db):
         raise SpecError(f"there is no store at {args.db!r}; check --db")
     return open_directory(args.db, only_reads=only_reads)
 

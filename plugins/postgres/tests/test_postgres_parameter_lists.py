@@ -16,6 +16,7 @@ from tests.scale import scaled
 
 TABLES = """
 CREATE TYPE mood AS ENUM ('sad', 'ok');
+CREATE DOMAIN positive AS int CHECK (value > 0);
 CREATE SEQUENCE tickets CYCLE;
 CREATE TABLE listed (
     id int PRIMARY KEY, small smallint, big bigint CHECK (big <> 13), name varchar(4), code char(3), r real,
@@ -135,6 +136,37 @@ def compare(both, seed, n_statements):
 @pytest.mark.parametrize("seed", scaled([0], range(10)))
 def test_random_lists_agree_with_postgres(both, seed):
     compare(both, seed, scaled(200, 400))
+
+
+@pytest.mark.parametrize(
+    ("text", "item", "value"),
+    [
+        ("INSERT INTO numbered (ticket) VALUES {} /* more */, (99) RETURNING ticket", "(%s)", 1),
+        ("INSERT INTO numbered (ticket) VALUES {} -- more\n, (99) RETURNING ticket", "(%s)", 1),
+        ("INSERT INTO numbered (ticket) VALUES {} LIMIT 3 RETURNING ticket", "(%s)", 1),
+        ("INSERT INTO numbered (ticket) VALUES {} UNION SELECT 1 RETURNING ticket", "(%s)", 1),
+        ("SELECT made FROM (SELECT 'a' AS made) x, recent WHERE made IN ({})", "%s::varchar(1)::text", "ab"),
+        ("SELECT id FROM listed WHERE id IN ({})", "%s::positive", -1),
+    ],
+)
+def test_what_follows_or_converts_a_list_still_applies(both, text, item, value):
+    for each in both:
+        each.execute("TRUNCATE listed; INSERT INTO listed (id) VALUES (21)")
+    given, expected = (outcome(each, text.format(", ".join([item] * 8)), [value] * 8, False) for each in both)
+    assert given == expected
+
+
+def test_cursors_and_prepared_statements_can_have_lists(both):
+    ours, keys = both[0], list(range(20, 28))
+    ours.execute("TRUNCATE listed; INSERT INTO listed (id) VALUES (21)")
+    with ours.transaction(), ours.cursor("named") as cursor:
+        assert cursor.execute(f"SELECT id FROM listed WHERE id IN ({'%s, ' * 7}%s)", keys).fetchall() == [
+            (21,)
+        ]
+    ours.execute(
+        f"PREPARE p AS SELECT id FROM listed WHERE id IN ({', '.join(f'${n}' for n in range(1, 9))})"
+    )
+    assert ours.execute(f"EXECUTE p {tuple(keys)}").fetchall() == [(21,)]
 
 
 def counting(monkeypatch, module, name):

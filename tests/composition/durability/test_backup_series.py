@@ -7,12 +7,14 @@ import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
 import crescando
+from crescando.cluster.backups import backup as backups
 from crescando.cluster.backups.folders import LocalFolder
 from crescando.cluster.backups.units import TableUnits
 from crescando.engine.storage.zones import Zones
@@ -37,6 +39,11 @@ def insert(store, start, stop):
 def fill(store, n_rows=ROWS):
     store.sql("CREATE TABLE t (k bigint PRIMARY KEY, n bigint, s text)")
     insert(store, 0, n_rows)
+
+
+def shifted(**shift):
+    """Return a stand-in for `datetime` whose clock is wrong."""
+    return SimpleNamespace(now=lambda zone: datetime.now(zone) + timedelta(**shift))
 
 
 def totals(store):
@@ -167,7 +174,7 @@ def test_keep_removes_only_the_parts_that_no_backup_lists(tmp_path):
         crescando.backup(store, tmp_path, keep=timedelta(hours=1))
         assert len(crescando.list_backups(tmp_path)) == 4
         crescando.backup(store, tmp_path, keep=timedelta(microseconds=1))
-        assert len(crescando.list_backups(tmp_path)) == 2
+        assert len(crescando.list_backups(tmp_path)) == 3
         for keep in (0, -1, True, "3", timedelta()):
             with pytest.raises(SpecError, match="keep must be"):
                 crescando.backup(store, tmp_path, keep=keep)
@@ -182,7 +189,7 @@ def test_a_damaged_part_is_named_before_any_table_is_created_and_is_written_agai
             patch.setattr(type(empty), "create_table", lambda *_: pytest.fail("a table is created"))
             with pytest.raises(DiskError, match=part.name):
                 crescando.restore(empty, tmp_path)
-        part.unlink()
+        monkeypatch.setattr(backups, "datetime", shifted(days=1))
         assert crescando.backup(store, tmp_path).written_bytes
         assert restored_totals(tmp_path) == totals(store)
 
@@ -195,6 +202,8 @@ def test_a_damaged_manifest_loses_no_part_and_stops_no_backup(tmp_path):
         max(tmp_path.rglob("manifest-*")).write_bytes(b"{")
         crescando.backup(store, tmp_path, keep=2)
         assert first < parts(tmp_path)
+        with pytest.warns(UserWarning, match="choose an earlier backup"):
+            assert len(crescando.list_backups(tmp_path)) == 1
         assert restored_totals(tmp_path) == totals(store)
 
 
@@ -257,13 +266,41 @@ def test_another_store_and_an_older_format_are_not_continued(tmp_path):
         fill(store, 1)
         crescando.backup(store, tmp_path / "saved")
         crescando.restore(other, old)
-        with pytest.raises(DiskError, match="none of this store's tables"):
+        with pytest.raises(DiskError, match="of another store"):
             crescando.backup(other, tmp_path / "saved", keep=1)
         with pytest.raises(DiskError, match="before the upgrade"):
             crescando.backup(other, old)
         with pytest.raises(DiskError, match="records no time"):
             crescando.restore(store, old, at=datetime.now(UTC))
         assert restored_totals(tmp_path / "saved") == totals(store)
+
+
+def test_stores_with_the_same_tables_are_told_apart(tmp_path):
+    for name in "ab":
+        with crescando.open(tmp_path / name) as store:
+            fill(store, 1)
+    assert main(["backup", str(tmp_path / "saved"), "--db", str(tmp_path / "a")]) == 0
+    with crescando.open(tmp_path / "a") as store, crescando.open(tmp_path / "b") as other:
+        with pytest.raises(DiskError, match="of another store"):
+            crescando.backup(other, tmp_path / "saved", keep=1)
+        store.sql("ALTER TABLE t RENAME TO renamed")
+        assert crescando.backup(store, tmp_path / "saved").rows == {"renamed": 1}
+    assert (
+        main(["restore", str(tmp_path / "saved"), "--db", str(tmp_path / "c"), "--table=renamed", "--as=x"])
+        == 2
+    )
+
+
+def test_a_clock_that_is_far_ahead_removes_no_backup_and_is_reported(tmp_path, monkeypatch):
+    with crescando.open() as store:
+        fill(store, 1)
+        for shift in (0, 0, 0, 365):
+            monkeypatch.setattr(backups, "datetime", shifted(days=shift))
+            crescando.backup(store, tmp_path, keep=timedelta(days=7))
+        assert len(crescando.list_backups(tmp_path)) == 4
+        monkeypatch.undo()
+        with pytest.raises(DiskError, match="dated in the future"):
+            crescando.backup(store, tmp_path)
 
 
 def test_a_backup_continues_on_another_replica(tmp_path, monkeypatch):
@@ -358,6 +395,9 @@ def test_a_copy_is_refused_with_its_reason(shop, tmp_path):
         ({"table": "customer", "name": "x"}, UnknownTableError, "customers"),
         ({"table": "paid", "name": "x"}, SpecError, "is a view"),
         ({"table": "customers", "name": "paid"}, SpecError, "already exists"),
+        ({"table": "customers", "name": "sales.orders_id_seq"}, SpecError, "already exists"),
+        ({"table": "customers", "name": "absent.x"}, SpecError, "schema of"),
+        ({"at": datetime.max}, SpecError, "out of range"),
         ({"table": "customers"}, SpecError, "both"),
         ({"at": "yesterday"}, SpecError, "datetime"),
     ):

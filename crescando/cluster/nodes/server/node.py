@@ -335,6 +335,7 @@ class Node:
             engine.set_ranges(assembly.config.owned_arcs(self.me))
             core = assembly.storage(self.me, routers, start.journal)
             core.is_restored, core.host = start.engine is not None, self._entry.host
+            core.pins.store = "" if self._directory is None else self._directory.marker.store
             if start.former is not None:
                 core.reuse(start.former)
         core.usage = partial(self._gauges.usage, max(1, self._n_local_storages() // usable_cores()))

@@ -161,6 +161,8 @@ class PinManager:
         shape_of: Callable[[bytes], DecodedShape | None],
     ) -> None:
         self.me = me
+        self.store = ""
+        """See `PinHolding.store`. The host sets it."""
         self.backup_time = 0
         """The latest `ReleasePin.backup_time`."""
         self._limits = limits
@@ -521,7 +523,11 @@ class PinManager:
             self._end(pin, taken.text)
             return
         state.holding = msgspec.structs.replace(
-            taken, absent=state.absent, avoided=state.avoided, routing_state=state.routing_state
+            taken,
+            absent=state.absent,
+            avoided=state.avoided,
+            routing_state=state.routing_state,
+            store="" if state.is_transactional else self.store,
         )
         waiting, state.waiting = state.waiting, []
         for peer, request, body in waiting:
