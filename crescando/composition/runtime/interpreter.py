@@ -9,10 +9,10 @@ import os
 import sys
 from contextlib import suppress
 
-COLLECTOR_THRESHOLDS = 100_000, 20, 50
+COLLECTOR_THRESHOLDS = 100_000, 4, 2
 """By default Python collects after every 700 allocations and repeatedly traverses all objects. Ten thousand
 results are forty thousand objects, most of which are freed before this threshold is reached. Traversing a
-hundred thousand survivors takes about 10 ms.
+hundred thousand survivors takes about 10 ms. The older generations follow soon, since evicted plans are there.
 """
 
 SWITCH_S = 0.0005

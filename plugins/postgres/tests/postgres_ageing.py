@@ -69,6 +69,10 @@ class Client:
         self._n_named += 1
         return f"{self._name}_{self._n_named}"
 
+    def ping(self):
+        """Check the connection, as a pool does."""
+        assert self._connection.execute("SELECT 1").fetchall() == [(1,)]
+
     def read(self):
         key = self._rng.choice(self._keys)
         found = self._connection.execute(f"SELECT v FROM item WHERE id = {key}").fetchall()
@@ -133,7 +137,8 @@ class Client:
 
     def run(self, n_statements):
         mix = {
-            self.read: 952,
+            self.ping: 252,
+            self.read: 700,
             self.read_list: 8,
             self.new_shape: 20,
             self.update: 14,

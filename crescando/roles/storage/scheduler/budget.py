@@ -120,6 +120,10 @@ class ScanCost:
             cost.each_s = min(max(cost.each_s * factor, EACH_S_MIN), COST_S_MAX)
         self.seconds = min(self.seconds ** (1.0 - rate) * max(scan_s, SCAN_S_MIN) ** rate, COST_S_MAX)
 
+    def forget_cycle(self) -> None:
+        """Drop the references to its shapes, so that an evicted one is freed without a garbage collection."""
+        self._last = {}, 0.0
+
     def _slope(self, weights: Weights, work_s: float, took_s: float) -> float | None:
         """Return the true over the estimated time of operations, if this cycle and the last reveal it."""
         (before, before_s), self._last = self._last, (weights, took_s)
@@ -229,7 +233,7 @@ class CostModel:
         found = self._by_shape.get(id(shape))
         if found is None:
             if len(self._by_shape) >= SHAPES_MAX:
-                self._by_shape.popitem(last=False)
+                self._by_shape.popitem(last=False)[1].scan.forget_cycle()
             is_shared = _shares_scan(shape)
             scan = ScanCost(is_shared=is_shared)
             if is_shared:
