@@ -12,7 +12,7 @@ from contextlib import suppress
 COLLECTOR_THRESHOLDS = 100_000, 4, 2
 """By default Python collects after every 700 allocations and repeatedly traverses all objects. Ten thousand
 results are forty thousand objects, most of which are freed before this threshold is reached. Traversing a
-hundred thousand survivors takes about 10 ms. The older generations follow soon, since evicted plans are there.
+hundred thousand survivors takes about 10 ms. Evicted plans are old, so older generations follow soon.
 """
 
 SWITCH_S = 0.0005
