@@ -9,6 +9,8 @@ from contextlib import closing
 import pytest
 
 import crescando
+from crescando.cluster.backups.series import PARTS
+from crescando.cluster.backups.units import TableUnits
 from crescando.composition.durability import local_disk
 from crescando.composition.durability.directory import locked
 from crescando.composition.durability.local_disk import LocalDisk
@@ -167,17 +169,17 @@ def test_certificates_are_reissued_into_the_locked_directory(tmp_path):
 def test_a_failed_backup_does_not_clean_up_its_successor(tmp_path, monkeypatch):
     target, before = tmp_path / "backup", {}
 
-    def swap(*arguments, read=crescando.Session.read_pinned):
+    def swap(*arguments, read=TableUnits.read):
         rename(target)
         shutil.copytree(tmp_path / "old", target)
-        (target / "generation-000001").mkdir()
-        (target / "generation-000001" / "rows").write_text("of another backup")
+        (target / PARTS).mkdir()
+        (target / PARTS / "rows").write_text("of another backup")
         before.update(files(target))
         monkeypatch.undo()
         return read(*arguments)
 
     with filled(None, "first") as store:
-        monkeypatch.setattr(crescando.Session, "read_pinned", swap)
+        monkeypatch.setattr(TableUnits, "read", swap)
         with pytest.raises(DiskError, match=REPLACED):
             crescando.backup(store, target)
     assert files(target) == before
