@@ -170,5 +170,5 @@ def test_long_tasks_report_their_progress(db, tmp_path, monkeypatch, caplog):
             crescando.backup(store, tmp_path / "saved")
         with crescando.open(timeout_s=120) as store:
             crescando.restore(store, tmp_path / "saved")
-    for message in ("read 3 of 3 MB", "wrote 200,000 rows of table 't' (1 of 1)", "200,000 of 200,000 rows"):
+    for message in ("read 3 of 3 MB", "read 200,000 rows, now of table 't'", "200,000 of 200,000 rows"):
         assert message in caplog.text
