@@ -225,9 +225,9 @@ def test_what_is_pinned_when_nobody_waits_any_more_is_let_go_of(monkeypatch: pyt
         backend = store._dispatcher.backend
         order, told = backend.snapshots.pin, []
 
-        def tell_late(tables: tuple[int, ...], lease_s: float) -> Any:
+        def tell_late(*arguments: Any) -> Any:
             late: Future[Any] = Future()
-            told.append((late, order(tables, lease_s).result(60.0)))
+            told.append((late, order(*arguments).result(60.0)))
             return late
 
         monkeypatch.setattr(backend.snapshots, "pin", tell_late)
